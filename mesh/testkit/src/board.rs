@@ -53,18 +53,30 @@ impl Board {
         board
     }
 
+    /// A board that has created the mesh `home`. Its daemon does not run yet.
+    pub fn initialized(program: impl AsRef<Path>) -> Self {
+        let board = Self::new(program);
+        board.json(&["init", "home"]);
+        board
+    }
+
+    /// A board that has joined with a new ticket of `member`. Its daemon does not run yet.
+    pub fn invited_by(member: &Self) -> Self {
+        let board = Self::new(&member.default_program);
+        board.join(&member.ticket());
+        board
+    }
+
     /// Creates a mesh, and starts its first board.
     pub fn founder(program: impl AsRef<Path>) -> Self {
-        let mut board = Self::new(program);
-        board.json(&["init", "home"]);
+        let mut board = Self::initialized(program);
         board.up("founder");
         board
     }
 
     /// A running board that joined through `founder`.
     pub fn joined(founder: &Self, name: &str) -> Self {
-        let mut board = Self::new(&founder.default_program);
-        board.join(&founder.ticket());
+        let mut board = Self::invited_by(founder);
         board.up(name);
         until("both see both up", || {
             [founder, &board].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
@@ -144,7 +156,13 @@ impl Board {
 
     /// Starts the daemon and waits until it is a member of the mesh.
     pub fn up(&mut self, name: &str) {
-        let command = self.up_command(name);
+        self.up_with(name, &[]);
+    }
+
+    /// Like [`Board::up`], with further options of `up`.
+    pub fn up_with(&mut self, name: &str, options: &[&str]) {
+        let mut command = self.up_command(name);
+        command.args(options);
         self.up_as(command);
     }
 
@@ -257,6 +275,12 @@ impl Board {
     /// Kills the daemon, if it runs. Its services and its unsynced data remain.
     pub fn kill(&mut self) {
         drop(self.daemon.take().map(Running));
+    }
+
+    /// Kills the daemon and waits until it has ended. Unlike [`Board::kill`], it panics if no daemon was started.
+    pub fn crash(&mut self) {
+        self.signal(Signal::KILL);
+        self.wait_exit();
     }
 
     /// Waits until the daemon has ended and returns its exit code.

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use hedgerow_testkit::{Board, Lan, skip, until};
+use hedgerow_testkit::{Board, Lan, form_mesh, skip, until};
 use serde_json::Value;
 
 use crate::client::median;
@@ -73,16 +73,12 @@ impl Drop for Proxy {
 }
 
 fn mesh() -> Vec<Board> {
-    let mut boards: Vec<Board> = Vec::new();
-    for number in 0..3 {
-        let mut board = Board::new(HEDGEROW);
-        board.init_or_join(boards.first());
+    let boards = form_mesh(HEDGEROW, 3, |board, number| {
         let listen = format!("/ip4/127.0.0.{}/udp/0/quic-v1", number + 1);
         let name = format!("pi-{number}");
         let args = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "--listen", &listen];
         board.up_as(board.command(&args));
-        boards.push(board);
-    }
+    });
     until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     boards
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use hedgerow_testkit::{Board, TIMEOUT, finish_within, until, until_formed};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{add_board, own_network, save_image_with, up_with};
@@ -68,8 +67,7 @@ fn starts(boards: &[Board], without: usize) -> BTreeMap<String, (Value, Value)> 
 /// Kills a board, and waits until its services run elsewhere. No other service may restart.
 fn kill(boards: &mut [Board], dead: usize) {
     let before = starts(boards, dead);
-    boards[dead].signal(Signal::KILL);
-    boards[dead].wait_exit();
+    boards[dead].crash();
     let (died, observer) = (Instant::now(), &boards[(dead + 1) % boards.len()]);
     let mut delays = BTreeMap::new();
     until("all services run again", || {

@@ -15,11 +15,8 @@ state = "state"
 
 #[test]
 fn a_service_that_is_stopped_has_time_to_save_its_data() {
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
-    let mut command = board.up_command("alone");
-    command.args(["--preset", "lan"]);
-    board.up_as(command);
+    let mut board = Board::initialized(HEDGEROW);
+    board.up_with("alone", &["--preset", "lan"]);
     let file = board.home.join("saver.toml");
     fs::write(&file, SAVER).unwrap();
     board.json(&["run", &file.display().to_string()]);

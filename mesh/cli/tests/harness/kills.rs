@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use hedgerow::net::Home;
 use hedgerow_testkit::{Board, TIMEOUT, children, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use super::publisher::{Publisher, version};
@@ -53,8 +52,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
             let step = step.filter(|step| kills[&**step] < wanted && Some(step) != last.as_ref());
             if let Some(step) = step {
                 std::thread::sleep(Duration::from_micros(new * 97 % 800));
-                board.signal(Signal::KILL);
-                board.wait_exit();
+                board.crash();
                 until("the agent has ended with its launcher", || {
                     Home::at(&board.home).lock().is_ok()
                 });

@@ -17,8 +17,7 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     pub(crate) fn new() -> Self {
-        let mut board = Board::new(HEDGEROW);
-        board.json(&["init", "home"]);
+        let mut board = Board::initialized(HEDGEROW);
         without_upnp(&board);
         board.up("founder");
         let publisher = Self { board, dir: temp_dir() };
@@ -78,12 +77,9 @@ impl Publisher {
 
     /// Starts another board of the mesh, with the label `ring=NAME`.
     pub(crate) fn guest(&self, name: &str) -> Board {
-        let mut board = Board::new(HEDGEROW);
-        board.join(&self.board.ticket());
+        let mut board = Board::invited_by(&self.board);
         without_upnp(&board);
-        let mut command = board.up_command(name);
-        command.args(["--label", &format!("ring={name}")]);
-        board.up_as(command);
+        board.up_with(name, &["--label", &format!("ring={name}")]);
         let id = board.id();
         until("the founder sees it", || self.board.peer_state(&id) == Some("up".into()));
         board

@@ -3,7 +3,6 @@
 use std::fs;
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 
 use crate::harness::program::{HEDGEROW, assert_fits_screen};
 
@@ -19,8 +18,7 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     until("it has a copy", || founder.ps()[0]["ready"] == true);
     assert_eq!(guest.status().unwrap()["waits_for"], "");
     for board in [&mut guest, &mut founder] {
-        board.signal(Signal::KILL);
-        board.wait_exit();
+        board.crash();
     }
 
     guest.up("guest");

@@ -53,8 +53,7 @@ fn without_a_daemon_every_command_that_needs_one_says_so() {
 
 #[test]
 fn a_broken_configuration_is_reported_with_file_line_and_column() {
-    let board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let board = Board::initialized(HEDGEROW);
     let file = board.home.join("hedgerow.toml");
     for (text, report) in [
         ("mdns = true\nnmae = \"x\"\n", ":2:1: unknown field `nmae`"),
@@ -74,8 +73,7 @@ fn a_broken_configuration_is_reported_with_file_line_and_column() {
 
 #[test]
 fn flags_beat_the_environment_which_beats_the_file() {
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     let tcp = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nmdns = false\n";
     fs::write(board.home.join("hedgerow.toml"), format!("name = \"file\"\n{tcp}")).unwrap();
     for (environment, flag, expected) in [
@@ -98,8 +96,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
 
 #[test]
 fn a_port_in_use_and_a_wrong_address_are_reported() {
-    let board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let board = Board::initialized(HEDGEROW);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let address = format!("/ip4/127.0.0.1/tcp/{port}");

@@ -87,8 +87,7 @@ fn init_and_join_start_the_board_with_up() {
 #[test]
 fn a_recording_can_be_replayed_call_by_call() {
     let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::new(HEDGEROW);
-    guest.join(&founder.ticket());
+    let mut guest = Board::invited_by(&founder);
     let file = guest.home.join("life.recording");
     let mut up = guest.up_command("guest");
     up.arg("--record").arg(&file);
@@ -96,8 +95,7 @@ fn a_recording_can_be_replayed_call_by_call() {
     until("it sees both", || guest.status().is_some_and(|status| status["up"] == 2));
     // The file has everything that was written so far, even if the process is killed.
     until("enough is recorded", || fs::metadata(&file).is_ok_and(|file| file.len() > 8192));
-    guest.signal(Signal::KILL);
-    guest.wait_exit();
+    guest.crash();
 
     let bytes = fs::read(&file).unwrap();
     let recording = Recording::read(&bytes).unwrap();

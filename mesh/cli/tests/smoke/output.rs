@@ -9,8 +9,7 @@ use crate::harness::program::HEDGEROW;
 #[test]
 fn long_names_are_not_cut_and_bad_files_get_clear_errors() {
     let (name, service) = ("b".repeat(63), "s".repeat(63));
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     board.up(&name);
     let dir = temp_dir();
     let run = |file: &str, text: &str| {

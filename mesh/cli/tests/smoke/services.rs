@@ -198,8 +198,7 @@ fn the_only_board_of_a_service_leaves_only_by_force() {
 
 #[test]
 fn a_bad_service_file_is_reported_with_file_line_and_column() {
-    let board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let board = Board::initialized(HEDGEROW);
     let path = file(&board, "name = \"a\"\ncommand = [\"true\"]\n  retsart = {}\n");
     let message = board.try_json(&["run", &path]).failure(6, "service-file");
     assert!(message.starts_with(&format!("{path}:3:3: unknown field `retsart`")), "{message}");

@@ -4,7 +4,6 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -29,8 +28,7 @@ fn ps_row(board: &Board, name: &str) -> Value {
 
 #[test]
 fn only_services_that_name_a_capacity_follow_it() {
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     fs::write(board.home.join("hedgerow.toml"), "memory = '1 GiB'\nclass = 'Med'").unwrap();
     board.up("pi");
     run(&board, "slots", "${HEDGEROW_ADDRESS} ${HEDGEROW_SLOTS}");
@@ -45,8 +43,7 @@ fn only_services_that_name_a_capacity_follow_it() {
     assert_eq!(starts(&board, "memory"), ["768"]);
 
     // The restarted agent must find out with which values the services run.
-    board.signal(Signal::KILL);
-    board.wait_exit();
+    board.crash();
     board.up("pi");
     let heavy = "name = 'encoder'\ncommand = ['sleep', '1000']\nheavy = true\n\
                  reserve = { memory = '768 MiB' }";

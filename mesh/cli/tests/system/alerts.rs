@@ -148,11 +148,6 @@ fn set(board: &Board, text: &str) {
     board.json(&["alert", "ls"]);
 }
 
-fn kill(board: &mut Board) {
-    board.signal(Signal::KILL);
-    board.wait_exit();
-}
-
 #[test]
 fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
     let (receiver, mut boards) = (Receiver::new(), mesh_of(3));
@@ -171,7 +166,7 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
     let down = |number: u8| format!("board-down pi-{number}");
 
     let master = number(&boards[0].status().unwrap()["master"]["name"]);
-    kill(&mut boards[usize::from(master)]);
+    boards[usize::from(master)].crash();
     receiver.until_open(&[&down(master)]);
     up(&mut boards[usize::from(master)], master);
     receiver.until_open(&[]);
@@ -180,7 +175,7 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
     receiver.until_stored(&boards, &[0, 1, 2]);
     let sender = number(&senders(&boards[0])[0]["name"]);
     let before = receiver.notifications().remove(&down(sender)).unwrap_or_default();
-    kill(&mut boards[usize::from(sender)]);
+    boards[usize::from(sender)].crash();
     receiver.until_open(&[&down(sender)]);
 
     // The board that has sent this alert dies, too. The last board reports only the new problems.
@@ -188,14 +183,14 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
     let second = number(&messages.last().unwrap()["board"]);
     let last = 3 - sender - second;
     receiver.until_stored(&boards, &[second, last]);
-    kill(&mut boards[usize::from(second)]);
+    boards[usize::from(second)].crash();
     until("the last board tells", || {
         receiver.messages().last().unwrap()["board"] == format!("pi-{last}")
     });
 
     receiver.until_open(&[&down(sender), &format!("isolated pi-{last}")]);
     receiver.until_stored(&boards, &[last]);
-    kill(&mut boards[usize::from(last)]);
+    boards[usize::from(last)].crash();
     [second, last].into_iter().for_each(|it| up(&mut boards[usize::from(it)], it));
     receiver.until_open(&[&down(sender)]);
     up(&mut boards[usize::from(sender)], sender);
@@ -231,7 +226,7 @@ fn a_reboot_shows_on_every_board_and_raises_no_alert() {
 
     up_with(&mut boards[2], 2, &[]);
     until("it is back", || boards[0].peer_state(&id) == Some("up".into()));
-    kill(&mut boards[2]);
+    boards[2].crash();
     receiver.until_open(&["board-down pi-2", "memory pi-1"]);
 }
 

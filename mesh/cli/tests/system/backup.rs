@@ -441,8 +441,7 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
     }
     // No board takes over a stopped service.
     user_files.try_json(&founder, "stop db").json();
-    guest.signal(Signal::KILL);
-    guest.wait_exit();
+    guest.crash();
     let output =
         user_files.try_json(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
     assert!(output.contains("the newest writes of db"), "{output}");

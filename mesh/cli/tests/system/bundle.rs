@@ -6,7 +6,6 @@ use std::io::Read as _;
 
 use flate2::read::GzDecoder;
 use hedgerow_testkit::{Board, temp_dir, until};
-use rustix::process::Signal;
 
 use crate::harness::program::{HEDGEROW, mode};
 use crate::health::file;
@@ -88,8 +87,7 @@ fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
     is_clean(&parts);
     assert!(parts["services/web/log.txt"].contains("hello from web"));
 
-    board.signal(Signal::KILL);
-    board.wait_exit();
+    board.crash();
     let parts = bundle(&board, &[]);
     is_clean(&parts);
     assert!(parts["README.txt"].contains("MISSING status.json: no hedgerow runs"), "{parts:?}");

@@ -4,7 +4,6 @@ use std::fs;
 
 use hedgerow::net::{Home, KeyFile};
 use hedgerow_testkit::{Board, Outcome, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::follow::Follow;
@@ -43,8 +42,7 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
     // The guest has no operator's key.
     let mut all = [&founder, &guest].map(|board| Follow::start(board, &["talks"]));
     all.iter().for_each(|follow| follow.until_runs(1));
-    guest.signal(Signal::KILL);
-    guest.wait_exit();
+    guest.crash();
     guest.up("guest");
     until("the log was rotated", || all[0].counts().values().all(|count| *count > 100));
     assert!(guest.home.join("run/talks.0/service.log.1").exists());

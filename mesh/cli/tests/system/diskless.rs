@@ -4,7 +4,6 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{Board, SmallDisk, TempDir, finish, skip, temp_dir, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -40,8 +39,7 @@ fn log(image: &TempDir) -> fs::File {
 }
 
 fn cut_power(board: &mut Board) {
-    board.signal(Signal::KILL);
-    board.wait_exit();
+    board.crash();
 }
 
 /// The ids and the states of the members with the name `pi`.
@@ -129,8 +127,7 @@ fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
     assert_copy_refused(&standby, &disk);
     founder.json(&["rm", "job"]);
 
-    let mut voter = Board::new(HEDGEROW);
-    voter.join(&founder.ticket());
+    let mut voter = Board::invited_by(&founder);
     voter.up("voter");
     until("three vote", || voters(&voter) == 3);
     assert_copy_refused(&voter, &disk);

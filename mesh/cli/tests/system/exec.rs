@@ -174,8 +174,7 @@ fn a_terminal_is_as_before_however_the_command_ends() {
     terminal.assert_restored();
 
     begin();
-    board.signal(Signal::KILL);
-    board.wait_exit();
+    board.crash();
     terminal.wait_for("exit 1\n");
     terminal.assert_restored();
 }

@@ -167,8 +167,7 @@ impl Lab {
         (1..3).for_each(|_| add_board(&mut lab.0, &[]));
         until("three boards vote", || lab.0[0].status().unwrap()["master"]["voters_up"] == 3);
 
-        let mut sleeper = Board::new(HEDGEROW);
-        sleeper.join(&lab.0[0].ticket());
+        let mut sleeper = Board::invited_by(&lab.0[0]);
         let settings = "[power]\nsuspend = 'kill -STOP $PPID'\nsleep_after = 'off'";
         fs::write(sleeper.home.join("hedgerow.toml"), settings).unwrap();
         up(&mut sleeper, 3);

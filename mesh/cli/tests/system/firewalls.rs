@@ -7,7 +7,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 
 use self::fixture::Fixture;
 use crate::harness::program::HEDGEROW;
@@ -73,8 +72,7 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     until_online(&fixture, "web");
     assert!(!routes(&fixture), "after a flush");
 
-    fixture.boards[0].signal(Signal::KILL);
-    fixture.boards[0].wait_exit();
+    fixture.boards[0].crash();
     fixture.on(BOARD, "nft flush ruleset");
     assert!(routes(&fixture), "nothing but the rules keeps the networks apart");
     fixture.up(0, BOARD);
@@ -185,8 +183,7 @@ fn containers_of_release_0_3_continue_under_the_rules_of_today() {
     until("db answers", || fixture.gets(BEHIND, db) == "from the image");
     assert!(routes(&fixture));
 
-    fixture.boards[0].signal(Signal::KILL);
-    fixture.boards[0].wait_exit();
+    fixture.boards[0].crash();
     fixture.boards[0].program = current;
     fixture.up(0, BOARD);
     until("the old rules are gone", || {

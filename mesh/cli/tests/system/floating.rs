@@ -124,8 +124,7 @@ fn a_board_that_may_not_set_addresses_says_so_and_runs_the_service() {
     if !lan.output(0, "command -v setpriv").status.success() {
         return skip("setpriv is not installed");
     }
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     let weak = ["setpriv", "--bounding-set", "-net_admin"];
     lan.up_through(&mut board, 0, "alone", &weak, &["--preset", "sd"]);
     run(&board, STORE);

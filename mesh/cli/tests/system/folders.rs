@@ -56,8 +56,7 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
         skip("`unshare` cannot hide the tmpfs, or `/tmp` is one, too");
         return;
     }
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     up(&mut board);
     assert!(board.log().contains("there is no tmpfs"), "{}", board.log());
     let dir = temp_dir();

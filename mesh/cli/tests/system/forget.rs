@@ -1,7 +1,6 @@
 //! `forget` on three boards, of which one dies.
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::program::HEDGEROW;
@@ -21,11 +20,6 @@ fn start(boards: &mut [Board], at: usize) {
         command.args(["--label", "disk=yes"]);
     }
     boards[at].up_as(command);
-}
-
-fn kill(board: &mut Board) {
-    board.signal(Signal::KILL);
-    board.wait_exit();
 }
 
 fn all(board: &Board, key: &str) -> Vec<Value> {
@@ -62,7 +56,7 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     boards[0].try_json(&["forget", "pi-9"]).failure(4, "not-found");
 
     let (dead, epochs) = (boards[2].id(), all(&boards[0], "epoch"));
-    kill(&mut boards[2]);
+    boards[2].crash();
     until("it is down", || {
         boards[..2].iter().all(|it| it.peer_state(&dead) == Some(json!("down")))
     });
@@ -77,7 +71,7 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     let status = boards[1].text(&["status"]).out;
     assert!(!status.contains("pi-2"), "{status}");
 
-    boards[..2].iter_mut().for_each(kill);
+    boards[..2].iter_mut().for_each(Board::crash);
     start(&mut boards, 0);
     assert_eq!(boards[0].peer_state(&dead), None, "its own journal says so");
     // A restarted board has another port, so the other boards need a new ticket to find it.

@@ -4,7 +4,6 @@ use std::fs;
 use std::net::TcpStream;
 
 use hedgerow_testkit::{Board, has_programs, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::program::{HEDGEROW, at_terminal};
@@ -70,8 +69,7 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
     fail_check(&founder);
     assert_ne!(endpoint(&founder), Some(first), "another process with another port");
 
-    founder.signal(Signal::KILL);
-    founder.wait_exit();
+    founder.crash();
     founder.up("founder");
     until("it is adopted", || endpoint(&founder).is_some());
     fail_check(&founder);

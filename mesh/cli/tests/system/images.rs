@@ -94,8 +94,7 @@ fn empty_registry() -> String {
 #[test]
 fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     let Some(_network) = own_network() else { return };
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     up(&mut board, 0);
     until("a master is elected", || {
         board.status().is_some_and(|status| status["master"]["reigns"] == true)
@@ -218,8 +217,7 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     site.spawn(1, "nas.log", &["docker-registry", "serve", "nas.yml"]);
     site.poll(0, "curl -s --noproxy '*' http://192.0.2.2:5000/v2/", "{}");
     site.push_tools("");
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     site.lan.up(&mut board, 0, "pi-0", "sd");
     until("a master is elected", || {
         board.status().is_some_and(|status| status["master"]["reigns"] == true)

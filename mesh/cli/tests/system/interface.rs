@@ -40,9 +40,7 @@ fn released_routes_fields_and_exit_codes_remain() {
 }
 
 fn start(board: &mut Board, name: &str) {
-    let mut up = board.up_command(name);
-    up.args(["--preset", "wan", "--api", "127.0.0.1:0"]);
-    board.up_as(up);
+    board.up_with(name, &["--preset", "wan", "--api", "127.0.0.1:0"]);
 }
 
 fn routes(board: &Board, description: &Value) -> List {

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::{Board, Lan, until};
+use hedgerow_testkit::{Board, Lan, form_mesh, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -30,14 +30,8 @@ fn log(board: &Board) -> String {
 #[test]
 fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     let Some(lan) = Lan::new(3) else { return };
-    let mut boards: Vec<Board> = (0..3).map(|_| Board::new(HEDGEROW)).collect();
-    boards[0].json(&["init", "home"]);
-    for (host, name) in ["pi-0", "pi-1", "pi-2"].into_iter().enumerate() {
-        if host > 0 {
-            boards[host].join(&boards[0].ticket());
-        }
-        lan.up(&mut boards[host], host, name, "sd");
-    }
+    let boards =
+        form_mesh(HEDGEROW, 3, |board, host| lan.up(board, host, &format!("pi-{host}"), "sd"));
     let voters = |status: Value| status["master"]["voters"].as_array().map_or(0, Vec::len);
     until("three boards are voters", || boards.iter().all(|b| b.status().map_or(0, voters) == 3));
     let file = boards[0].home.join("goes-on.toml");

@@ -5,7 +5,6 @@ use std::fs;
 use std::process::Stdio;
 
 use hedgerow_testkit::{Board, TempDir, temp_dir, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
@@ -64,11 +63,6 @@ fn ps_row(board: &Board, name: &str) -> Value {
     all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
 }
 
-fn kill(board: &mut Board) {
-    board.signal(Signal::KILL);
-    board.wait_exit();
-}
-
 #[test]
 fn no_due_time_runs_twice_while_boards_die() {
     let Some(_network) = own_network() else { return };
@@ -86,7 +80,7 @@ fn no_due_time_runs_twice_while_boards_die() {
     let before = outside.runs();
     let at = boards.iter().position(|it| it.status().unwrap()["name"] == ran["active"]).unwrap();
     let mut dead = boards.remove(at);
-    kill(&mut dead);
+    dead.crash();
     until("both boards tell of the run", || {
         boards.iter().all(|it| it.events().contains("cut-off"))
     });
@@ -123,7 +117,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     outside.set("good", true);
     assert_eq!(board.json(&["run", &path])["job"]["last"]["outcome"], "succeeded");
     let name = board.status().unwrap()["name"].as_str().unwrap().to_owned();
-    kill(&mut board);
+    board.crash();
     board.up(&name);
     until("it rests again", || ps_row(&board, "once")["state"] == "idle");
     assert_eq!(board.json(&["run", &path])["failing"], false);
@@ -143,7 +137,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     outside.set("hang", true);
     let mut start = board.command(&["start", "once"]).stderr(Stdio::null()).spawn().unwrap();
     outside.until_it_hangs();
-    kill(&mut board);
+    board.crash();
     start.wait().unwrap();
     outside.set("hang", false);
     board.up(&name);

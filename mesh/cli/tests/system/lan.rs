@@ -9,8 +9,7 @@ use crate::harness::program::HEDGEROW;
 #[test]
 fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() {
     let Some(lan) = Lan::new(2) else { return };
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
+    let mut founder = Board::initialized(HEDGEROW);
     lan.up(&mut founder, 0, "founder", "wan");
     let ticket = founder.ticket();
     // The founder gets another port, so the address in the ticket is wrong.
@@ -35,14 +34,12 @@ fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
             lan.ip(host, &format!("link set br-{nr} up"));
         }
     }
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
+    let mut founder = Board::initialized(HEDGEROW);
     lan.up_with(&mut founder, 0, "founder", &["--no-mdns"]);
     let nodes = founder.nodes();
     let first = nodes[0]["addresses"][0].as_str().unwrap();
     assert!(first.starts_with("/ip4/192.0.2.1/"), "{nodes}");
-    let mut guest = Board::new(HEDGEROW);
-    guest.join(&founder.ticket());
+    let mut guest = Board::invited_by(&founder);
     lan.up_with(&mut guest, 1, "guest", &["--no-mdns"]);
     until_connected(&founder, &guest);
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, until, until_formed};
+use hedgerow_testkit::{Board, form_mesh, until, until_formed};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 
@@ -28,16 +28,9 @@ fn start(board: &mut Board, name: &str) {
 }
 
 fn boards(names: &[&str]) -> Vec<Board> {
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
-    start(&mut founder, "pi-0");
-    let mut boards = vec![founder];
-    for name in names {
-        let mut guest = Board::new(HEDGEROW);
-        guest.join(&boards[0].ticket());
-        start(&mut guest, name);
-        boards.push(guest);
-    }
+    let boards = form_mesh(HEDGEROW, 1 + names.len(), |board, index| {
+        start(board, if index == 0 { "pi-0" } else { names[index - 1] });
+    });
     until_formed(&boards);
     boards
 }
@@ -117,8 +110,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     boards[0].try_json(&["recover", "--dead", "pi-1"]).failure(2, "not-forced");
     boards[0].try_json(&["recover", "--dead", "pi-1", "--force"]).failure(1, "not-recovered");
     for gone in &mut boards[1..] {
-        gone.signal(Signal::KILL);
-        gone.wait_exit();
+        gone.crash();
     }
     let recover = ["recover", "--dead", "pi-1", "--dead", "pi-2", "--force"];
     until("the lease of the last master is over", || boards[0].try_json(&recover).code == Some(0));

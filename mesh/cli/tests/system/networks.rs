@@ -5,7 +5,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{mesh_of, own_network};
@@ -120,8 +119,7 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     assert!(routes.contains("10.77.0.0/24") && !routes.contains("default"), "{routes}");
 
     // The supervisor and its containers outlive their agent.
-    site.boards[0].signal(Signal::KILL);
-    site.boards[0].wait_exit();
+    site.boards[0].crash();
     site.lan.up(&mut site.boards[0], 0, "pi-0", "sd");
     site.poll(PHONE, &proxy("wget -qO- app"), "app");
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use hedgerow_testkit::{Board, TIMEOUT, finish, skip, temp_dir, until, until_formed};
-use rustix::process::{Signal, geteuid};
+use rustix::process::geteuid;
 use serde_json::json;
 
 use crate::harness::program::{HEDGEROW, hedgerow};
@@ -129,8 +129,7 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
     };
     owned(&first);
 
-    first.0.signal(Signal::KILL);
-    first.0.wait_exit();
+    first.0.crash();
     let successor = format!("sensor-{}", second.1 - 61_000);
     until("the other board has it", || active(&second.0) == *successor);
     let get = format!("GET /k/a {head}\r\n");

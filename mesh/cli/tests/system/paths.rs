@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use hedgerow_testkit::{Board, Outcome, TempDir, skip, temp_dir, until};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
-use rustix::process::{Signal, geteuid};
+use rustix::process::geteuid;
 use serde_json::Value;
 
 use crate::harness::program::{HEDGEROW, hedgerow};
@@ -186,8 +186,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     let first = fixture.checkpoint();
 
     // The data folder of an earlier release has no `services/.marks`.
-    fixture.board.signal(Signal::KILL);
-    fixture.board.wait_exit();
+    fixture.board.crash();
     fs::remove_dir_all(fixture.board.home.join("services/.marks")).unwrap();
     fixture.board.up("founder");
     until("it runs on", || fixture.row()["state"] == "running");
@@ -202,8 +201,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     fixture.stop();
     assert_ne!(fixture.run().code, Some(0));
     fixture.until_link_warning();
-    fixture.board.signal(Signal::KILL);
-    fixture.board.wait_exit();
+    fixture.board.crash();
     fixture.board.up("founder");
     until("it is known again", || !fixture.row().is_null());
     fixture.until_link_warning();

@@ -232,8 +232,7 @@ fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one
 
 #[test]
 fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about_to_go() {
-    let mut first = Board::new(HEDGEROW);
-    first.json(&["init", "home"]);
+    let mut first = Board::initialized(HEDGEROW);
     fs::write(first.home.join("dog"), "").unwrap();
     set_power(
         &first,
@@ -245,8 +244,7 @@ fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about
     fs::write(&file, "name = 'web'\ncommand = ['sleep', '600']").unwrap();
     first.json(&["run", file.to_str().unwrap()]);
     let second = Board::joined(&first, "second");
-    let mut third = Board::new(HEDGEROW);
-    third.join(&first.ticket());
+    let mut third = Board::invited_by(&first);
     third.up("third");
     until("the service is protected", || {
         second.status().unwrap()["master"]["voters_up"] == 3 && second.ps()[0]["ready"] == true

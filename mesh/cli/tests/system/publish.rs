@@ -5,8 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, Lan, skip, until, until_formed};
-use rustix::process::Signal;
+use hedgerow_testkit::{Board, Lan, form_mesh, skip, until, until_formed};
 
 use crate::harness::program::HEDGEROW;
 
@@ -24,24 +23,14 @@ replicate = { every = "200ms", commit = "standby" }
 "#;
 
 fn boards() -> Vec<Board> {
-    let up = |board: &mut Board, number: u8| {
-        let address = format!("/ip4/127.0.0.{}/tcp/28400", FIRST + number);
+    let boards = form_mesh(HEDGEROW, 3, |board, number| {
+        let address = format!("/ip4/127.0.0.{}/tcp/28400", usize::from(FIRST) + number);
         let name = format!("pi-{number}");
         let flags = ["up", "--name", &name, "--no-mdns", "--preset", "sd", "-o", "json"];
         let mut command = board.command(&flags);
         command.args(["--listen", &address]);
         board.up_as(command);
-    };
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
-    up(&mut founder, 0);
-    let mut boards = vec![founder];
-    for number in 1..3 {
-        let mut guest = Board::new(HEDGEROW);
-        guest.join(&boards[0].ticket());
-        up(&mut guest, number);
-        boards.push(guest);
-    }
+    });
     until_formed(&boards);
     boards
 }
@@ -88,8 +77,7 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
 
     let active = store(&boards[0])["active"].as_str().unwrap().to_owned();
     let died: usize = active.strip_prefix("pi-").unwrap().parse().unwrap();
-    boards[died].signal(Signal::KILL);
-    boards[died].wait_exit();
+    boards[died].crash();
     let others = [(died + 1) % 3, (died + 2) % 3];
     let mut broken = 0;
     until("another board has taken over", || {
@@ -256,8 +244,7 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
     if !lan.output(1, "command -v python3").status.success() {
         return skip("python3 is not installed");
     }
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     let nas_log = board.home.join("heard");
     let mut nas = lan.enter(1);
     nas.args(["timeout", "120", "python3", "-c", NAS]).stdout(fs::File::create(&nas_log).unwrap());

@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use hedgerow_testkit::{Board, finish_within, temp_dir, until};
-use rustix::process::Signal;
 
 use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
 use crate::health::file;
@@ -49,8 +48,7 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     until("the guest is up", || founder.peer_state(&guest.id()) == Some("up".into()));
     let history = founder.home.join(".hedgerow-events");
     until("that is written", || fs::read_to_string(&history).unwrap().contains("guest is up"));
-    founder.signal(Signal::KILL);
-    founder.wait_exit();
+    founder.crash();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
     for message in ["web was ordered", "exit code 3", "web was stopped", "guest is up"] {

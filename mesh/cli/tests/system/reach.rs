@@ -63,8 +63,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
 
 #[test]
 fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_warned() {
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
+    let mut founder = Board::initialized(HEDGEROW);
     let up = founder.up_command("founder");
     // The limit holds for this user namespace only.
     let limit = "echo 0 > /proc/sys/user/max_pid_namespaces && exec \"$@\"";

@@ -62,9 +62,7 @@ impl Release {
             if let Some(first) = boards.first() {
                 board.join(&first.ticket());
             }
-            let mut up = board.up_command(name);
-            up.args(["--preset", "sd"]);
-            board.up_as(up);
+            board.up_with(name, &["--preset", "sd"]);
             boards.push(board);
         }
         Self { boards, dir }

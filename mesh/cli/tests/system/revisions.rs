@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 
 use hedgerow_testkit::{Board, Outcome, TIMEOUT, finish_within, temp_dir, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::containers::Home;
@@ -22,11 +21,16 @@ secrets = {{ WORD = "{password}", FROM_FILE = {{ file = "word.txt" }} }}
     )
 }
 
-pub(crate) fn operator(founder: &Board, name: &str) -> Board {
+/// A running board that has joined with a ticket for this role.
+pub(crate) fn joined_as(founder: &Board, name: &str, role: &str) -> Board {
     let mut board = Board::new(HEDGEROW);
-    board.join(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
+    board.join(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
     board.up(name);
     board
+}
+
+pub(crate) fn operator(founder: &Board, name: &str) -> Board {
+    joined_as(founder, name, "operator")
 }
 
 /// Prints the status and the log of the boards if the test fails.
@@ -77,8 +81,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     until("a standby has fetched them", || revisions_on(&second) + revisions_on(&third) == 2);
     until("all three vote", || second.status().unwrap()["master"]["voters_up"] == 3);
     until("it is protected", || service(&founder)["ready"] == true);
-    founder.signal(Signal::KILL);
-    founder.wait_exit();
+    founder.crash();
     fs::remove_dir_all(dir.path()).unwrap();
     let alive = [&second, &third];
     until_output(&alive, "moin aster poppy");

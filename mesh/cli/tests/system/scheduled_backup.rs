@@ -3,7 +3,6 @@
 use std::fs;
 
 use hedgerow_testkit::{Board, temp_dir, until};
-use rustix::process::Signal;
 
 use crate::harness::program::HEDGEROW;
 
@@ -108,8 +107,7 @@ fn the_job_of_a_dead_board_is_replaced() {
     schedule("--board=barn").json();
 
     let dead = barn.id();
-    barn.signal(Signal::KILL);
-    barn.wait_exit();
+    barn.crash();
     until("barn is down", || founder.peer_state(&dead).is_some_and(|it| it == "down"));
     let message = founder.try_json(&["forget", "barn"]).failure(1, "still-needed");
     assert!(message.contains("--schedule") && message.contains("rm pinned --force"), "{message}");

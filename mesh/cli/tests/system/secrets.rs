@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, temp_dir, until};
-use rustix::process::Signal;
 
 use crate::harness::program::HEDGEROW;
 use crate::health::service;
+use crate::revisions::joined_as;
 
 const PASSWORD: &str = "tulip-and-aster";
 /// A service that writes its password in upper case, so that a search for the password finds only leaks.
@@ -17,13 +17,6 @@ command = ["sh", "-c", "printf %s \"$PASSWORD\" | tr a-z A-Z > got; exec sleep 1
 secrets = { PASSWORD = { file = "password.txt" } }
 "#;
 
-fn joined(founder: &Board, name: &str, role: &str) -> Board {
-    let mut board = Board::new(HEDGEROW);
-    board.join(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
-    board.up(name);
-    board
-}
-
 fn has_password(board: &Board) -> bool {
     fs::read_to_string(board.home.join("services/vault/got"))
         .is_ok_and(|got| got == PASSWORD.to_uppercase())
@@ -32,7 +25,7 @@ fn has_password(board: &Board) -> bool {
 #[test]
 fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
     let (mut founder, dir) = (Board::founder(HEDGEROW), temp_dir());
-    let mut laptop = joined(&founder, "laptop", "operator");
+    let mut laptop = joined_as(&founder, "laptop", "operator");
     until("a master is elected", || laptop.status().unwrap()["master"].is_object());
     laptop.json(&["drain", "laptop"]);
     let file = dir.path().join("vault.toml");
@@ -48,10 +41,9 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
 
     laptop.json(&["leave"]);
     laptop.wait_exit();
-    founder.signal(Signal::KILL);
-    founder.wait_exit();
+    founder.crash();
     founder.up("founder");
-    let late = joined(&founder, "late", "member");
+    let late = joined_as(&founder, "late", "member");
     until("it has moved", || founder.try_json(&["failover", "vault"]).code == Some(0));
     until("the service has its password there", || has_password(&late));
 

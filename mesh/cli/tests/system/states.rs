@@ -13,7 +13,6 @@ use hedgerow::orders::{InitialState, Orders, StateAt, StateReader};
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::{ChunkSink as _, MemChunks};
 use hedgerow_testkit::{Board, random_bytes, until};
-use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -125,8 +124,7 @@ fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies
     assert!(old.chunks.read_chunk(&ChunkId::of(&random_bytes(0, 16 << 10))).is_ok());
 
     let mut cut = runtime.block_on(current(&orders, "notes"));
-    guest.signal(Signal::KILL);
-    guest.wait_exit();
+    guest.crash();
     let ids: Vec<ChunkId> = cut.manifest().chunks().map(|(id, _)| id).collect();
     let error = runtime.block_on(cut.read_chunks(&ids, |_, _| Ok(()))).unwrap_err();
     assert!(error.message.contains("from guest"), "{error:?}");

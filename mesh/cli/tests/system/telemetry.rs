@@ -187,8 +187,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
     }
 
     until("its values are fresh", || board_in(&ask(&founder, ""), "guest")["stale"].is_null());
-    guest.signal(Signal::KILL);
-    guest.wait_exit();
+    guest.crash();
     until("they are stale", || board_in(&ask(&founder, ""), "guest")["stale"].is_string());
     assert!(board_in(&ask(&founder, ""), "guest")["values"]["memory"].is_number());
     assert_eq!(ask(&founder, "/history?service=web")["silent"][0], "guest");

@@ -360,9 +360,7 @@ fn install(board: &Board, program: &Path) {
 /// A service keeps its process only if the agent is back within the lease. On a busy computer, a restart can
 /// take longer than the lease of `lan`.
 fn start(board: &mut Board, at: usize) {
-    let mut up = board.up_command(&name(at));
-    up.args(["--preset", "wan"]);
-    board.up_as(up);
+    board.up_with(&name(at), &["--preset", "wan"]);
 }
 
 fn restart(boards: &mut [Board], at: usize) {
@@ -373,8 +371,7 @@ fn restart(boards: &mut [Board], at: usize) {
 
 /// Kills the daemon, the shims and their services.
 fn crash(board: &mut Board) {
-    board.signal(Signal::KILL);
-    board.wait_exit();
+    board.crash();
     until("the services are gone", || {
         let shims = shims(&board.home);
         for shim in &shims {

@@ -216,8 +216,7 @@ fn curl(certificate: &str, url: &str) -> Outcome {
 fn beyond_loopback_it_has_a_certificate_that_stays() {
     let Some(lan) = Lan::new(1).filter(|_| is_installed("curl", "curl")) else { return };
     lan.go_to(0);
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     let url = up(&mut board, "0.0.0.0:4712");
     let (certificate, fingerprint) = (logged(&board, "certificate"), logged(&board, "fingerprint"));
     assert!(url.starts_with("https://") && !url.contains("127.0.0.1"), "{url}");
@@ -227,8 +226,7 @@ fn beyond_loopback_it_has_a_certificate_that_stays() {
     assert_eq!(Api::at("http://127.0.0.1:4712").get("/healthz").refusal(), "400 use-https");
     assert_eq!(mode(&board.home.join(".hedgerow-api/key.pem")), 0o600);
     let restart = |board: &mut Board, address| {
-        board.signal(Signal::KILL);
-        board.wait_exit();
+        board.crash();
         up(board, address)
     };
     restart(&mut board, "0.0.0.0:4712");

@@ -20,8 +20,7 @@ const NOTES: &str = "/v1/services/notes";
 
 /// The first board of a mesh, with the API, and with an environment variable that no submitted file may read.
 fn founder() -> Board {
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     let mut up = board.up_command("founder");
     up.args(["--api", "127.0.0.1:0"]).env("OF_THE_SERVER", "nettle");
     board.up_as(up);

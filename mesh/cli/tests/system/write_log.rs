@@ -90,8 +90,7 @@ impl Cluster {
 
     pub(crate) fn cut_power(&mut self, number: usize) {
         let all = self.processes(number);
-        self.boards[number].signal(Signal::KILL);
-        self.boards[number].wait_exit();
+        self.boards[number].crash();
         until("no process of the board is left", || !all.iter().any(|id| is_alive(*id)));
     }
 

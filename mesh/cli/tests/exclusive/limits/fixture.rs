@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use hedgerow::proto::ticket::Ticket;
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, form_mesh, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -65,15 +65,11 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Fixture)) {
 
 impl Fixture {
     fn new() -> Self {
-        let mut boards: Vec<Board> = Vec::new();
-        for name in ["target", "second", "third"] {
-            let mut board = Board::new(HEDGEROW);
-            board.init_or_join(boards.first());
-            let mut up = board.up_command(name);
-            up.args(["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &format!("is={name}")]);
-            board.up_as(up);
-            boards.push(board);
-        }
+        let boards = form_mesh(HEDGEROW, 3, |board, index| {
+            let name = ["target", "second", "third"][index];
+            let label = format!("is={name}");
+            board.up_with(name, &["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &label]);
+        });
         let target = &boards[0];
         until("three boards vote", || target.status().unwrap()["master"]["voters_up"] == 3);
         let file = target.home.join("kv.toml");

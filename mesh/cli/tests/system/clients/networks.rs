@@ -81,8 +81,7 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
 #[test]
 fn a_client_finds_a_board_whose_address_has_changed() {
     let Some(lan) = Lan::new(2) else { return };
-    let mut founder = Board::new(HEDGEROW);
-    founder.json(&["init", "home"]);
+    let mut founder = Board::initialized(HEDGEROW);
     lan.up(&mut founder, 0, "founder", "wan");
     lan.go_to(1);
     let client = founder.client();

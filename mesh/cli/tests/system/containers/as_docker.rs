@@ -111,8 +111,7 @@ impl Pair {
         assert_eq!(finish(image, "").err, "");
         docker.run(&["network", "create", "shared"]);
 
-        let mut board = Board::new(HEDGEROW);
-        board.json(&["init", "home"]);
+        let mut board = Board::initialized(HEDGEROW);
         let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
         lan.up_through(&mut board, BOARD, "pi", &wrapper, &options);
         let servers = [

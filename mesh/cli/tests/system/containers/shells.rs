@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until, until_formed};
+use hedgerow_testkit::{
+    Board, Lan, Outcome, TempDir, finish, form_mesh, skip, temp_dir, until, until_formed,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -52,13 +54,10 @@ impl Shells {
         fs::write(all.path("talk/shell"), SHELL).unwrap();
         let boot = format!("set -e; {boot}\nexec \"$@\"");
         let wrapper = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
-        for host in 0..count {
-            let mut board = Board::new(HEDGEROW);
-            board.init_or_join(all.boards.first());
+        all.boards = form_mesh(HEDGEROW, count, |board, host| {
             let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
-            all.lan.up_through(&mut board, host, &format!("pi-{host}"), &wrapper, &options);
-            all.boards.push(board);
-        }
+            all.lan.up_through(board, host, &format!("pi-{host}"), &wrapper, &options);
+        });
         if count > 1 {
             until_formed(&all.boards);
         }

@@ -64,8 +64,7 @@ fn a_program_in_the_data_folder_hides_the_keys_from_its_services() {
     if !has_root() {
         return;
     }
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     board.program = board.home.join("released");
     // A copy by this process could still be open in the child of another test.
     assert!(board.enter("cp").arg(HEDGEROW).arg(&board.program).status().unwrap().success());

@@ -57,8 +57,7 @@ fn a_removal_succeeds_while_both_boards_of_the_service_are_down() {
     publisher.push_ok();
     until("it has a standby", || publisher.board.ps()[0]["ready"] == true);
     for board in &mut pair {
-        board.signal(Signal::KILL);
-        board.wait_exit();
+        board.crash();
     }
     publisher.update(&["remove", "job"]).json();
     publisher.push_ok();

@@ -4,7 +4,6 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use hedgerow_testkit::{Board, children, until};
-use rustix::process::Signal;
 
 use crate::harness::publisher::Publisher;
 
@@ -40,8 +39,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     let late = publisher.guest("late");
     until("a new board runs it", || starts(&late) == "one");
 
-    publisher.board.signal(Signal::KILL);
-    publisher.board.wait_exit();
+    publisher.board.crash();
     publisher.board.up("founder");
     until("the new agent has it", || publisher.board.ps()[0]["state"] == "running");
     assert_eq!(starts(&publisher.board), "one");

@@ -10,7 +10,7 @@ use hedgerow::orders::{InitialState, OpenPart, Part, Restored};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_testkit::{Board, until};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
-use rustix::process::{Signal, geteuid};
+use rustix::process::geteuid;
 use tokio::runtime::Runtime;
 
 use super::{NOTES, current, download, run, state};
@@ -132,8 +132,7 @@ fn a_service_waits_for_a_missing_upload_and_used_uploads_are_removed() {
     assert!(unused.exists());
     let day = Duration::from_secs(86_400);
     File::open(&unused).unwrap().set_modified(SystemTime::now() - day).unwrap();
-    founder.signal(Signal::KILL);
-    founder.wait_exit();
+    founder.crash();
     founder.up("founder");
     until("the old upload is removed", || uploads(&founder) == 0);
 }

@@ -26,9 +26,7 @@ pub(super) struct Reply {
 
 /// Starts the board with its API on this address, and returns the URL that it logs.
 pub(super) fn up(board: &mut Board, address: &str) -> String {
-    let mut command = board.up_command("founder");
-    command.args(["--api", address, "--preset", "sd"]);
-    board.up_as(command);
+    board.up_with("founder", &["--api", address, "--preset", "sd"]);
     logged(board, "url")
 }
 
@@ -46,8 +44,7 @@ pub(super) fn token(board: &Board, flags: &[&str]) -> String {
 /// Starts the first board of a mesh with these settings. Returns the board, and its API with a token of the role
 /// `operate`.
 pub(super) fn founder(settings: &str) -> (Board, Api) {
-    let mut board = Board::new(HEDGEROW);
-    board.json(&["init", "home"]);
+    let mut board = Board::initialized(HEDGEROW);
     std::fs::write(board.home.join("hedgerow.toml"), settings).unwrap();
     let api = Api::at(&up(&mut board, "127.0.0.1:0")).with(&token(&board, &["--role", "operate"]));
     (board, api)
