@@ -148,6 +148,18 @@ impl Board {
         self.try_json(args).json()
     }
 
+    /// Saves a service file under this name in the data folder, and runs it. The command may fail.
+    pub fn try_run(&self, file_name: &str, text: &str) -> Outcome {
+        let file = self.home.join(file_name);
+        fs::write(&file, text).unwrap();
+        self.try_json(&["run", file.to_str().unwrap()])
+    }
+
+    /// Like [`Board::try_run`], but the command must succeed.
+    pub fn run(&self, file_name: &str, text: &str) -> Value {
+        self.try_run(file_name, text).json()
+    }
+
     /// The command to start the daemon, on a port that the system chooses.
     pub fn up_command(&self, name: &str) -> Command {
         let tcp = "/ip4/127.0.0.1/tcp/0";

@@ -1,7 +1,5 @@
 //! A service may need longer to stop than a lease lasts.
 
-use std::fs;
-
 use hedgerow_testkit::Board;
 
 use crate::harness::program::HEDGEROW;
@@ -17,9 +15,7 @@ state = "state"
 fn a_service_that_is_stopped_has_time_to_save_its_data() {
     let mut board = Board::initialized(HEDGEROW);
     board.up_with("alone", &["--preset", "lan"]);
-    let file = board.home.join("saver.toml");
-    fs::write(&file, SAVER).unwrap();
-    board.json(&["run", &file.display().to_string()]);
+    board.run("saver.toml", SAVER);
     board.json(&["stop", "saver"]);
     assert!(board.home.join("services/saver/state/saved").exists());
 }

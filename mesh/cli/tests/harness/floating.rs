@@ -1,7 +1,5 @@
 //! A service with floating IP addresses on a LAN, and a client host (`PHONE`) that sends requests to the service.
 
-use std::fs;
-
 use hedgerow_testkit::{Board, Lan, has_programs};
 use serde_json::Value;
 
@@ -34,9 +32,7 @@ pub(crate) fn boards(preset: &str) -> Option<(Lan, Vec<Board>)> {
 }
 
 pub(crate) fn run(board: &Board, service: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, service.replace("PROGRAM", HEDGEROW)).unwrap();
-    board.json(&["run", &file.display().to_string()]);
+    board.run("service.toml", &service.replace("PROGRAM", HEDGEROW));
 }
 
 pub(crate) fn ps_row(board: &Board) -> Value {

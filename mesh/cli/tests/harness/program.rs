@@ -37,3 +37,10 @@ pub(crate) fn at_terminal(board: &Board, file: &str, answer: &str) -> Outcome {
     terminal.args(["-qec", &line, "/dev/null"]);
     finish(terminal, answer)
 }
+
+/// Saves `service.toml` in the data folder of a board, and returns its path.
+pub(crate) fn file(board: &Board, text: &str) -> String {
+    let path = board.home.join("service.toml");
+    fs::write(&path, text).unwrap();
+    path.display().to_string()
+}

@@ -1,7 +1,5 @@
 //! A board that is started while all others are off shows what it remembers, and which board it waits for.
 
-use std::fs;
-
 use hedgerow_testkit::{Board, until};
 
 use crate::harness::program::{HEDGEROW, assert_fits_screen};
@@ -10,9 +8,7 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let mut founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    let file = founder.home.join("a.toml");
-    fs::write(&file, "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n").unwrap();
-    founder.json(&["run", file.to_str().unwrap()]);
+    founder.run("a.toml", "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n");
     // The guest is the standby. An active would find its service again, and show it as paused.
     let mut guest = Board::joined(&founder, "guest");
     until("it has a copy", || founder.ps()[0]["ready"] == true);

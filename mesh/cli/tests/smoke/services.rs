@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use hedgerow_testkit::{Board, until};
 use serde_json::Value;
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen};
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 
 /// A service that prints its name and port and then waits.
 const PRINTS_NAME: &str = r#"
@@ -14,13 +14,6 @@ name = "talks"
 command = ["/bin/sh", "-c", "echo hello from $HEDGEROW_SERVICE on $PORT_HTTP; while :; do sleep 1; done"]
 port = [{ name = "http" }, { name = "admin" }]
 "#;
-
-/// Writes a service file into this board's folder.
-fn file(board: &Board, text: &str) -> String {
-    let path = board.home.join("service.toml");
-    fs::write(&path, text).unwrap();
-    path.display().to_string()
-}
 
 fn has_master(board: &Board) -> bool {
     board.status().is_some_and(|status| status["master"]["reigns"] == true)

@@ -1,7 +1,5 @@
 //! The core feature: a board dies while clients write, and its standby continues with all acknowledged writes.
 
-use std::fs;
-
 use hedgerow_testkit::{form_mesh, until, until_formed};
 use rustix::process::Signal;
 
@@ -20,9 +18,7 @@ replicate = { commit = "standby" }
 fn the_standby_continues_with_every_acknowledged_write() {
     let mut boards = form_mesh(HEDGEROW, 3, |board, number| board.up(&format!("pi-{number}")));
     until_formed(&boards);
-    let file = boards[0].home.join("kv.toml");
-    fs::write(&file, KV.replace("PROGRAM", HEDGEROW)).unwrap();
-    boards[0].json(&["run", file.to_str().unwrap()]);
+    boards[0].run("kv.toml", &KV.replace("PROGRAM", HEDGEROW));
     until("the standby is ready", || boards[0].ps()[0]["ready"] == true);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
     writers.until_progress();

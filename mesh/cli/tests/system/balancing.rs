@@ -9,8 +9,8 @@ use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use hedgerow_testkit::{Board, Lan, TIMEOUT, skip, until, until_within};
 use serde_json::Value;
@@ -123,9 +123,7 @@ fn ask() -> io::Result<String> {
 }
 
 fn run(board: &Board, version: &str) {
-    let file = board.home.join("web.toml");
-    fs::write(&file, WEB.replace("VERSION", version)).unwrap();
-    board.json(&["run", &file.display().to_string()]);
+    board.run("web.toml", &WEB.replace("VERSION", version));
 }
 
 fn count(board: &Board, predicate: impl Fn(&Value) -> bool) -> usize {

@@ -17,9 +17,8 @@ restart = { max = 1, within = "600s" }
 "#;
 
 fn run(board: &Board, name: &str, width: u32, keys: &str) -> Outcome {
-    let file = board.home.join("service.toml");
-    fs::write(&file, format!("name = '{name}'\nenv.WIDTH = '{width}'\n{keys}\n{COUNTS}")).unwrap();
-    board.try_json(&["run", file.to_str().unwrap()])
+    let text = format!("name = '{name}'\nenv.WIDTH = '{width}'\n{keys}\n{COUNTS}");
+    board.try_run("service.toml", &text)
 }
 
 fn states(board: &Board, service: &str) -> Vec<Value> {
@@ -109,11 +108,9 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
 #[test]
 fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
     let board = Board::founder(HEDGEROW);
-    let file = board.home.join("agent.toml");
     let command = COUNTS.lines().nth(1).unwrap();
-    fs::write(&file, format!("name = 'agent'\neverywhere = true\nenv.WIDTH = '1'\n{command}"))
-        .unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
+    let text = format!("name = 'agent'\neverywhere = true\nenv.WIDTH = '1'\n{command}");
+    board.run("agent.toml", &text);
     let follow = Follow::start(&board, &["agent"]);
     follow.until_runs(1);
     board.json(&["restart", "agent"]);

@@ -91,11 +91,9 @@ impl Drop for Terminal {
 
 /// Runs a service that has the name of its board.
 fn run_process(board: &Board, keys: &str) {
-    let file = board.home.join("founder.toml");
     let service =
         "name = 'founder'\nstate = 'data'\ncommand = ['sleep', '1000']\nenv.WORD = 'moo'\n";
-    fs::write(&file, service.to_owned() + keys).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
+    board.run("founder.toml", &(service.to_owned() + keys));
 }
 
 #[test]

@@ -19,9 +19,7 @@ fn long(dir: &TempDir) -> Board {
 }
 
 fn run(board: &Board, name: &str) -> Outcome {
-    let file = board.home.join("service.toml");
-    fs::write(&file, format!("name = \"{name}\"{COMMAND}")).unwrap();
-    board.try_json(&["run", file.to_str().unwrap()])
+    board.try_run("service.toml", &format!("name = \"{name}\"{COMMAND}"))
 }
 
 #[test]

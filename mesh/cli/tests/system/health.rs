@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use hedgerow_testkit::{Board, has_programs, until};
 use serde_json::Value;
 
+pub(crate) use crate::harness::program::file;
 use crate::harness::program::{HEDGEROW, at_terminal};
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
@@ -32,12 +33,6 @@ port = [{ name = "http" }]
 health = { tcp = "${PORT_HTTP}", every = "100ms", fail_after = 2, grace = "1s" }
 restart = { max = 1 }
 "#;
-
-pub(crate) fn file(board: &Board, text: &str) -> String {
-    let path = board.home.join("service.toml");
-    fs::write(&path, text).unwrap();
-    path.display().to_string()
-}
 
 pub(crate) fn service(board: &Board) -> Value {
     board.ps()[0].clone()

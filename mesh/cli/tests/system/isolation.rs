@@ -34,9 +34,7 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
         form_mesh(HEDGEROW, 3, |board, host| lan.up(board, host, &format!("pi-{host}"), "sd"));
     let voters = |status: Value| status["master"]["voters"].as_array().map_or(0, Vec::len);
     until("three boards are voters", || boards.iter().all(|b| b.status().map_or(0, voters) == 3));
-    let file = boards[0].home.join("goes-on.toml");
-    fs::write(&file, KEEPS_RUNNING).unwrap();
-    boards[0].json(&["run", file.to_str().unwrap()]);
+    boards[0].run("goes-on.toml", KEEPS_RUNNING);
     until("it is protected", || {
         let row = ps_row(&boards[0]);
         row["state"] == "running" && row["ready"] == true

@@ -192,9 +192,7 @@ fn a_job_reads_a_copy_of_a_volume_on_another_board() {
         let answer = "services/shop/volumes/db/answer";
         boards.iter().flat_map(|it| fs::read_to_string(it.home.join(answer))).any(|it| it == "42\n")
     });
-    let path = board.home.join("compose.yaml");
-    fs::write(&path, DUMP.replace("SHOP", shop["active"].as_str().unwrap())).unwrap();
-    let ran = board.json(&["run", path.to_str().unwrap()]);
+    let ran = board.run("compose.yaml", &DUMP.replace("SHOP", shop["active"].as_str().unwrap()));
     assert_ne!(ran["active"], shop["active"]);
     board.json(&["start", "dump"]);
     let logs = board.text(&["logs", "dump"]).out;

@@ -70,9 +70,7 @@ fn manual_checkpoint(board: &Board) -> Option<Value> {
 #[test]
 fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced() {
     let mut boards = boards(&["pi-1", "pi-2"]);
-    let file = boards[0].home.join("counts.toml");
-    fs::write(&file, COUNTS).unwrap();
-    boards[0].json(&["run", file.to_str().unwrap()]);
+    boards[0].run("counts.toml", COUNTS);
 
     let active = wait_until_protected(&boards, 0);
     let before = ps_row(&boards[0])["epoch"].as_u64().unwrap();
@@ -127,10 +125,8 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
 #[test]
 fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     let mut boards = boards(&["pi-1", "pi-2"]);
-    let file = boards[0].home.join("counts.toml");
     let kept = "\nkeep_states = { hourly = 24, daily = 7 }\n";
-    fs::write(&file, COUNTS.replace("60s", "200ms") + kept).unwrap();
-    boards[0].json(&["run", file.to_str().unwrap()]);
+    boards[0].run("counts.toml", &(COUNTS.replace("60s", "200ms") + kept));
     let active = wait_until_protected(&boards, 0);
     until("it has counted", || lines(active).len() > 5);
     boards[0].json(&["checkpoint", "counts"]);

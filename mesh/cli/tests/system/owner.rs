@@ -66,12 +66,6 @@ fn boards(number: Option<u32>) -> [Board; 2] {
     boards
 }
 
-fn run(board: &Board, text: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, text).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
-}
-
 fn http(port: u16, request: &str) -> Option<String> {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).ok()?;
@@ -96,8 +90,8 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
     let script = "echo $(id) $HOME $USER $LOGNAME > /dev/stdout
         echo asked: $($PROGRAM --home ../.. nodes | grep -c sensor-)
         exec $PROGRAM kv --port $PORT_HTTP --commit standby --data state";
-    run(
-        &founder,
+    founder.run(
+        "service.toml",
         &format!(
             "name = \"till\"\nuser = \"sensor\"\nstate = \"state\"\ncommand = [\"/bin/sh\", \"-c\", {script:?}]\n\
              port = [{{ name = \"http\", port = {port} }}]\nenv = {{ PROGRAM = {program:?} }}\n\
@@ -145,8 +139,8 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
         return;
     }
     let [founder, guest] = boards(None);
-    run(
-        &founder,
+    founder.run(
+        "service.toml",
         "name = \"till\"\nuser = \"sensor\"\nstate = \"state\"\ncommand = [\"sleep\", \"1000\"]\n",
     );
     until("the standby says what it lacks", || {
@@ -156,10 +150,10 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
         let row = &founder.ps()[0];
         row["active"] == "sensor-1" && row["state"] == "running"
     });
-    let file = founder.home.join("service.toml");
-    fs::write(&file, "name = \"other\"\nuser = \"nobody-here\"\ncommand = [\"sleep\", \"1000\"]\n")
-        .unwrap();
-    let ran = founder.try_json(&["run", file.to_str().unwrap()]);
+    let ran = founder.try_run(
+        "service.toml",
+        "name = \"other\"\nuser = \"nobody-here\"\ncommand = [\"sleep\", \"1000\"]\n",
+    );
     assert_eq!(ran.code, Some(1));
     assert!(ran.out.contains("no user `nobody-here`"), "{ran:?}");
 }
@@ -172,8 +166,8 @@ fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
     }
     let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    run(
-        &founder,
+    founder.run(
+        "service.toml",
         "name = \"mqtt\"\nstate = \"state\"\ncommand = [\"setpriv\", \"--reuid\", \"daemon\", \"--regid\", \
          \"daemon\", \"--clear-groups\", \"sleep\", \"1000\"]\n",
     );

@@ -117,8 +117,7 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     assert!(!pi.events().contains("member-down") && !pi.home.join("cycled").exists());
 
     let card = listen(&lan, 3, &boards[3]);
-    fs::write(pi.home.join("web.toml"), WEB).unwrap();
-    pi.json(&["run", pi.home.join("web.toml").to_str().unwrap()]);
+    pi.run("web.toml", WEB);
     card.join().unwrap();
     assert!(pi.events().contains("pi-3 is awake: no other board had capacity for web"));
     let why = pi.text(&["why", "pi-3"]).prose();
@@ -156,8 +155,7 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
     let boards = mesh(&lan, &["", "", "", &sleeper]);
     let pi = &boards[0];
     until("it sleeps", || pi.events().contains("pi-3 sleeps"));
-    fs::write(pi.home.join("web.toml"), SCALED).unwrap();
-    pi.json(&["run", pi.home.join("web.toml").to_str().unwrap()]);
+    pi.run("web.toml", SCALED);
     let card = listen(&lan, 3, &boards[3]);
     lan.go_to(0);
     until("each board answers", || (0..3).all(is_answered));
@@ -240,9 +238,7 @@ fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about
          shutdown_notice = 'test -e HOME/battery'\nshutdown = 'touch HOME/off'",
     );
     first.up("first");
-    let file = first.home.join("web.toml");
-    fs::write(&file, "name = 'web'\ncommand = ['sleep', '600']").unwrap();
-    first.json(&["run", file.to_str().unwrap()]);
+    first.run("web.toml", "name = 'web'\ncommand = ['sleep', '600']");
     let second = Board::joined(&first, "second");
     let mut third = Board::invited_by(&first);
     third.up("third");

@@ -165,9 +165,7 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     guest.join(&founder.ticket());
     lan.ip(1, "addr add 192.0.2.102/24 dev cable");
     lan.up_with(&mut guest, 1, "guest", &second("/ip4/192.0.2.102/tcp/4711"));
-    let file = founder.home.join("echo.toml");
-    fs::write(&file, ECHO).unwrap();
-    founder.json(&["run", &file.display().to_string()]);
+    founder.run("echo.toml", ECHO);
     let script = founder.home.join("send.py");
     fs::write(&script, SEND).unwrap();
     for address in ["192.0.2.1", "192.0.2.101", "192.0.2.2", "192.0.2.102"] {
@@ -184,9 +182,7 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
         return skip("curl or python3 is not installed");
     }
     let boards = lan.mesh(HEDGEROW, "sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
-    let file = boards[0].home.join("store.toml");
-    fs::write(&file, STORE.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
-    boards[0].json(&["run", &file.display().to_string()]);
+    boards[0].run("store.toml", &STORE.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow")));
     let store = |board: usize| boards[board].ps()[0].clone();
     until("it is protected", || store(0)["ready"] == true);
 
@@ -257,10 +253,10 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
     for (name, port, owner) in
         [("nas", "28402", "the machine at 192.0.2.2"), ("pihole", "28403", "a board of the mesh")]
     {
-        let file = board.home.join("echo.toml");
-        fs::write(&file, ECHO.replace("\"echo\"", &format!("{name:?}")).replace("28402", port))
-            .unwrap();
-        board.json(&["run", &file.display().to_string()]);
+        board.run(
+            "echo.toml",
+            &ECHO.replace("\"echo\"", &format!("{name:?}")).replace("28402", port),
+        );
         let message = format!("{name}.local does not lead to this service: {owner} has that name");
         until(&message, || board.ps().to_string().contains(&message));
     }
@@ -295,9 +291,7 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
         lan.ip(host, &format!("addr add fd00::{}/64 dev cable nodad", host + 1));
     }
     let boards = lan.mesh(HEDGEROW, "sd", &[]);
-    let file = boards[0].home.join("mqtt.toml");
-    fs::write(&file, BROKER).unwrap();
-    boards[0].json(&["run", &file.display().to_string()]);
+    boards[0].run("mqtt.toml", BROKER);
     let broker = |board: usize| boards[board].ps()[0].clone();
     until("it is protected", || broker(0)["ready"] == true);
 

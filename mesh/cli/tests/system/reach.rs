@@ -1,6 +1,5 @@
 //! What a service can access on its board, and the warning for the operator if the system allows no namespaces.
 
-use std::fs;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, skip, until};
@@ -28,12 +27,6 @@ command = ["/bin/sh", "-c", "exec sleep 1000"]
 port = [{ name = "http" }]
 "#;
 
-fn run(board: &Board, text: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, text).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
-}
-
 #[test]
 fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     let probe = hedgerow().args(["shim", "--probe"]).output().unwrap();
@@ -45,10 +38,10 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     }
     let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    run(&founder, OTHER);
+    founder.run("service.toml", OTHER);
     let (home, program) = (founder.home.display(), founder.program.display());
     let env = format!("env = {{ BOARD = \"{home}\", HEDGEROW = \"{program}\" }}");
-    run(&founder, &format!("{PROBES_ISOLATION}{env}\n"));
+    founder.run("service.toml", &format!("{PROBES_ISOLATION}{env}\n"));
     let log = || founder.text(&["logs", "curious"]).out;
     until("it has tried everything", || log().contains("may not make its board leave"));
     assert!(log().contains("a service may not give commands to boards"), "{}", log());
@@ -76,7 +69,7 @@ fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_warned() {
     command.arg(up.get_program()).args(up.get_args());
     founder.up_as(command);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    run(&founder, OTHER);
+    founder.run("service.toml", OTHER);
     let message = "the system allows no namespaces";
     until("`status` says it", || {
         founder.status().unwrap()["exposed"]["other"].to_string().contains(message)

@@ -50,12 +50,6 @@ name = "large"
 command = ["python3", "-c", "import time; data = b'x' * (200 << 20); time.sleep(600)"]
 "#;
 
-fn run(board: &Board, text: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, text).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
-}
-
 /// The row of an instance in `ps`. Null if there is no such instance.
 fn instance(board: &Board, name: &str) -> Value {
     let all = board.ps();
@@ -70,9 +64,9 @@ fn has_logged(board: &Board, name: &str, line: &str) -> bool {
 #[test]
 fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside() {
     let board = Board::founder(HEDGEROW);
-    run(&board, SHARDS);
+    board.run("service.toml", SHARDS);
     // The name of this separate service looks like the name of a shard.
-    run(&board, &SHARDS.replace("\"db\"", "\"db.7\"").replace("shards = 2", ""));
+    board.run("service.toml", &SHARDS.replace("\"db\"", "\"db.7\"").replace("shards = 2", ""));
     for (name, line) in [("db", "log 0"), ("db.0", "log 0"), ("db.1", "log 1"), ("db.7", "log 0")] {
         until("the instance has its own log", || has_logged(&board, name, line));
     }
@@ -127,7 +121,7 @@ fn two_replicas_of_a_container_run_on_one_board() {
 #[test]
 fn a_removed_replica_first_drains_its_connections() {
     let board = Board::founder(HEDGEROW);
-    run(&board, ECHO);
+    board.run("service.toml", ECHO);
     let port = |name: &str| {
         instance(&board, name)["endpoints"][0].as_str()?.rsplit(':').next()?.parse::<u16>().ok()
     };
@@ -155,7 +149,7 @@ fn a_removed_replica_first_drains_its_connections() {
 #[test]
 fn why_shows_the_measured_memory_of_a_service() {
     let board = Board::founder(HEDGEROW);
-    run(&board, LARGE);
+    board.run("service.toml", LARGE);
     until("its memory is measured", || {
         let why = board.text(&["why", "large"]).prose();
         // Values are rounded up, and Python needs some memory itself.

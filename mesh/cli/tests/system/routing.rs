@@ -1,6 +1,5 @@
 //! Load-balancing weights on real boards: the command `route`, and how the clients are distributed.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 
@@ -44,12 +43,6 @@ fn up(board: &mut Board, number: usize) {
 
 fn host(number: usize) -> String {
     format!("127.40.1.{}", number + 1)
-}
-
-fn run(board: &Board) {
-    let file = board.home.join("web.toml");
-    fs::write(&file, WEB).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
 }
 
 /// Calls `ask` once for each of the `CLIENTS`, and counts the answers of each instance.
@@ -117,7 +110,7 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     until("three boards vote", || {
         boards[0].status().is_some_and(|it| it["master"]["voters_up"] == 3)
     });
-    run(&boards[0]);
+    boards[0].run("web.toml", WEB);
     until_route(&boards[0], "equal", json!([null, null, null]));
     let before = epochs(&boards[0]);
 
@@ -162,6 +155,6 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     board.json(&["route", "web", "latency"]);
     until_route(board, "latency", json!([null, null, null]));
     board.json(&["rm", "web", "--force"]);
-    run(board);
+    board.run("web.toml", WEB);
     until_route(board, "equal", json!([null, null, null]));
 }

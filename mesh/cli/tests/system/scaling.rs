@@ -89,12 +89,6 @@ scale = { max = 4, grow_after = "2s" }
 "#;
 const DISK_MIB: u32 = 512;
 
-fn run(board: &Board, text: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, text).unwrap();
-    board.json(&["run", file.to_str().unwrap()]);
-}
-
 /// The response of the published port on a board. Empty if there was no response.
 fn ask(board: usize, port: u16, request: &str) -> String {
     let mut answer = String::new();
@@ -124,7 +118,7 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
     let boards = mesh_of(3);
-    run(&boards[0], WEB);
+    boards[0].run("service.toml", WEB);
     let (pause_ms, is_over) = (AtomicU64::new(1000), AtomicBool::new(false));
     let (sent, failed) = (AtomicU64::new(0), AtomicU64::new(0));
     let request = || {
@@ -153,7 +147,7 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         until("it has a standby", || instances(&boards[1])[1]["standby"].is_string());
         let why = || boards[2].text(&["why", "web"]).prose();
         until("`why` gives the reason", || why().contains("grows from 1 to 2 instances: CPU at"));
-        run(&boards[0], WEB);
+        boards[0].run("service.toml", WEB);
         assert_eq!(instances(&boards[0])[1]["state"], "running", "`run` keeps the count");
         pause_ms.store(1000, Ordering::Relaxed);
         until("it goes again", || instances(&boards[1]).len() == 1);
@@ -197,7 +191,7 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
         let filler = fs::File::create(disks[board].mount.join("filler")).unwrap();
         rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
     };
-    run(&boards[0], STORE);
+    boards[0].run("service.toml", STORE);
     let first = roles(0);
 
     fill(first[0]);
@@ -220,7 +214,7 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
 fn a_shard_hands_all_keys_over_although_the_master_dies() {
     let boards = mesh_of(3);
     let gates = temp_dir();
-    run(&boards[0], &KEYS.replace("GATES", gates.path().to_str().unwrap()));
+    boards[0].run("service.toml", &KEYS.replace("GATES", gates.path().to_str().unwrap()));
     until("both shards are protected", || {
         instances(&boards[0]).iter().all(|it| it["ready"] == true)
     });

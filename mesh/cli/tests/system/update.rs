@@ -343,9 +343,7 @@ fn mesh(programs: [&Path; 3], service: &str) -> Vec<Board> {
     until("three voters are up", || {
         boards[0].status().is_some_and(|status| status["master"]["voters_up"] == 3)
     });
-    let file = boards[0].home.join("kv.toml");
-    fs::write(&file, service).unwrap();
-    boards[0].json(&["run", file.to_str().unwrap()]);
+    boards[0].run("kv.toml", service);
     wait_until_protected(&boards);
     boards
 }
