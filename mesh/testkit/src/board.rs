@@ -189,11 +189,7 @@ impl Board {
             };
             self.status().is_some_and(started) && !self.home.join("ticket").exists()
         });
-        until("it has an address", || {
-            let nodes = self.nodes();
-            let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
-            !me["addresses"].as_array().unwrap().is_empty()
-        });
+        until("it has an address", || !self.own_node()["addresses"].as_array().unwrap().is_empty());
     }
 
     /// Starts the daemon with this command, and does not wait.
@@ -212,6 +208,18 @@ impl Board {
     /// What the daemon has logged since it was last started.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Waits until this board sees a master that reigns.
+    #[track_caller]
+    pub fn until_master(&self) {
+        until("a master is elected", || self.status().unwrap()["master"]["reigns"] == true);
+    }
+
+    /// Waits until this board sees three voters up.
+    #[track_caller]
+    pub fn until_three_voters(&self) {
+        until("three boards vote", || self.status().unwrap()["master"]["voters_up"] == 3);
     }
 
     /// Waits until the standby of a service has everything that the service has written so far.
@@ -241,9 +249,22 @@ impl Board {
         self.view("/v1/status")["workloads"].take()
     }
 
+    /// The row of one instance in [`Board::ps`]. Null if there is none.
+    pub fn instance(&self, name: &str) -> Value {
+        let rows = self.ps();
+        let row = rows.as_array().unwrap().iter().find(|row| row["instance"] == name);
+        row.cloned().unwrap_or_default()
+    }
+
     /// The boards of the mesh.
     pub fn nodes(&self) -> Value {
         self.view("/v1/nodes")
+    }
+
+    /// The row of this board in [`Board::nodes`].
+    pub fn own_node(&self) -> Value {
+        let nodes = self.nodes();
+        nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap().clone()
     }
 
     /// The stored states (versions of the data) of a service.
@@ -347,6 +368,11 @@ pub fn until_formed(boards: &[Board]) {
     until("all boards and voters are up", || {
         boards.iter().all(|board| board.status().is_some_and(is_formed))
     });
+}
+
+/// The number in the name of a board: 2 for `pi-2`.
+pub fn board_number(name: &Value) -> usize {
+    name.as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
 }
 
 /// Sends a GET to the control socket in this data folder. None if no daemon answers, or if the answer is an error.

@@ -17,7 +17,7 @@ mod temp;
 mod wait;
 mod weak;
 
-pub use board::{Board, form_mesh, get, get_within, until_formed};
+pub use board::{Board, board_number, form_mesh, get, get_within, until_formed};
 pub use disk::SmallDisk;
 pub use guard::Guard;
 pub use lan::Lan;

@@ -79,7 +79,7 @@ fn mesh() -> Vec<Board> {
         let args = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "--listen", &listen];
         board.up_as(board.command(&args));
     });
-    until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
+    boards[0].until_three_voters();
     boards
 }
 

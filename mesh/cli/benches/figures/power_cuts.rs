@@ -9,7 +9,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use hedgerow_testkit::{
-    Hardware, TempDir, Unflushed, WeakMesh, finish_within, random_bytes, temp_dir, until_within,
+    Hardware, TempDir, Unflushed, WeakMesh, board_number, finish_within, random_bytes, temp_dir,
+    until_within,
 };
 use serde_json::{Value, json};
 
@@ -100,8 +101,7 @@ impl Run {
                 row["state"] == "running" && row["ready"] == true && row["fsync"] == "protected"
             })
         });
-        let index = |role: &str| row[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
-        (index("active"), index("standby"))
+        (board_number(&row["active"]), board_number(&row["standby"]))
     }
 
     fn acknowledged(&self) -> u64 {

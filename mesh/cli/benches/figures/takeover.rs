@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Lan, TIMEOUT, until};
+use hedgerow_testkit::{Lan, TIMEOUT, board_number, until};
 use serde_json::Value;
 
 use crate::client::median;
@@ -73,8 +73,8 @@ fn measure(meshes: u32, services: u16, is_master: bool) -> Option<Vec<f64>> {
         assert_eq!(master(&site) == active, is_master, "another master was elected");
         let rows = site.boards[active].ps();
         let on_standby = |(row, port): (&Value, u16)| {
-            assert_eq!(host(&row["active"]), active, "a needless takeover: {row}");
-            vec![format!("{}:{port}", address(host(&row["standby"])))]
+            assert_eq!(board_number(&row["active"]), active, "a needless takeover: {row}");
+            vec![format!("{}:{port}", address(board_number(&row["standby"])))]
         };
         let all = rows.as_array().unwrap().iter().zip(FIRST_PORT..).map(on_standby);
         let all: Vec<Addresses> = all.collect();
@@ -112,7 +112,7 @@ fn start(services: u16, is_master: bool) -> Option<(Site, usize)> {
         fs::write(site.path(&name).join("compose.yaml"), file).unwrap();
         site.run(&format!("{name}/compose.yaml --drill off")).json();
         until_protected();
-        if host(&site.boards[active].ps()[usize::from(number)]["active"]) != active {
+        if board_number(&site.boards[active].ps()[usize::from(number)]["active"]) != active {
             site.boards[0].json(&["failover", &name, "--to", &format!("pi-{active}")]);
         }
     }
@@ -121,11 +121,7 @@ fn start(services: u16, is_master: bool) -> Option<(Site, usize)> {
 }
 
 fn master(site: &Site) -> usize {
-    host(&site.boards[0].status().unwrap()["master"]["name"])
-}
-
-fn host(board_name: &Value) -> usize {
-    board_name.as_str().unwrap()["pi-".len()..].parse().unwrap()
+    board_number(&site.boards[0].status().unwrap()["master"]["name"])
 }
 
 /// Returns the seconds, and whether the volume has kept its page. The board that dies is not the leader of the managers.

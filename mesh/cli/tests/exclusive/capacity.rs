@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use hedgerow_testkit::{Board, TIMEOUT, finish_within, until, until_formed};
+use hedgerow_testkit::{Board, TIMEOUT, board_number, finish_within, until, until_formed};
 use serde_json::Value;
 
 use crate::harness::loopback::{add_board, own_network, save_image_with, up_with};
@@ -25,11 +25,6 @@ fn rows(board: &Board) -> Vec<Value> {
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
-}
-
-/// The number of the board with this name.
-fn number(name: &Value) -> usize {
-    text(name).strip_prefix("pi-").unwrap().parse().unwrap()
 }
 
 fn until_protected(board: &Board, services: usize) {
@@ -59,7 +54,7 @@ fn run_all(board: &Board, files: &[impl AsRef<Path> + Sync]) {
 fn starts(boards: &[Board], without: usize) -> BTreeMap<String, (Value, Value)> {
     let living = boards.iter().enumerate().filter(|(at, _)| *at != without);
     let own = living.flat_map(|(at, board)| {
-        rows(board).into_iter().filter(move |row| number(&row["active"]) == at)
+        rows(board).into_iter().filter(move |row| board_number(&row["active"]) == at)
     });
     own.map(|row| (text(&row["instance"]), (row["epoch"].clone(), row["starts"].clone()))).collect()
 }
@@ -72,7 +67,7 @@ fn kill(boards: &mut [Board], dead: usize) {
     let mut delays = BTreeMap::new();
     until("all services run again", || {
         let all = rows(observer);
-        let runs = |row: &&Value| row["state"] == "running" && number(&row["active"]) != dead;
+        let runs = |row: &&Value| row["state"] == "running" && board_number(&row["active"]) != dead;
         for row in
             all.iter().filter(runs).filter(|row| !before.contains_key(&text(&row["instance"])))
         {
@@ -112,9 +107,9 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
     run_all(&boards[0], &(0..SERVICES).map(write).collect::<Vec<_>>());
     until_protected(&boards[0], SERVICES);
 
-    let master = number(&boards[0].status().unwrap()["master"]["name"]);
+    let master = board_number(&boards[0].status().unwrap()["master"]["name"]);
     let all = rows(&boards[0]);
-    let count = |role: &str| all.iter().filter(|row| number(&row[role]) == master).count();
+    let count = |role: &str| all.iter().filter(|row| board_number(&row[role]) == master).count();
     assert!(count("active") == SERVICES / 3 && count("standby") > 0, "{all:?}");
     let deaths = std::env::var("HEDGEROW_DEATHS").map_or(1, |count| count.parse().unwrap());
     for dead in (master..master + deaths).map(|at| at % 3) {
@@ -177,7 +172,8 @@ fn thirteen_boards_run_no_more_heavy_instances_than_their_classes_allow() {
     println!("{count} heavy instances fit, of 28 slots");
 
     let is_protected = |board: usize| {
-        rows(&boards[0]).iter().all(|row| number(&row["active"]) != board || row["ready"] == true)
+        let all = rows(&boards[0]);
+        all.iter().all(|row| board_number(&row["active"]) != board || row["ready"] == true)
     };
     let dead = (0..boards.len())
         .filter(|at| is_protected(*at))

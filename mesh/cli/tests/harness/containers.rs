@@ -4,7 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, Running, TempDir, finish, form_mesh, has_programs, temp_dir, until,
+    Board, Lan, Outcome, Running, TempDir, board_number, finish, form_mesh, has_programs, temp_dir,
+    until,
 };
 use serde_json::Value;
 
@@ -127,6 +128,6 @@ impl Home {
 
     /// The board with this role, as a board sees it.
     pub(crate) fn board_of(&self, board: usize, role: &str) -> usize {
-        self.service(board)[role].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
+        board_number(&self.service(board)[role])
     }
 }

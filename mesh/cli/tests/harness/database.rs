@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) use client::Writer;
 use hedgerow_testkit::{
-    Card, Hardware, Health, Running, TempDir, WeakMesh, finish_within, has_programs, skip,
-    temp_dir, until_within,
+    Card, Hardware, Health, Running, TempDir, WeakMesh, board_number, finish_within, has_programs,
+    skip, temp_dir, until_within,
 };
 use serde_json::Value;
 
@@ -126,9 +126,7 @@ impl Cluster {
 
     /// The row of a service in `ps` on this board.
     pub(crate) fn service(&self, name: &str, board: usize) -> Value {
-        let rows = self.mesh.boards[board].ps();
-        let row = rows.as_array().unwrap().iter().find(|row| row["instance"] == name);
-        row.cloned().unwrap_or_default()
+        self.mesh.boards[board].instance(name)
     }
 
     /// Waits until this board sees the service protected, on boards that meet the condition.
@@ -142,7 +140,8 @@ impl Cluster {
         until_within("the service is protected", SLOW, || {
             let row = self.service(name, board);
             if row["state"] == "running" && row["ready"] == true && row["fsync"] == "protected" {
-                let (active, standby) = (index(&row["active"]), index(&row["standby"]));
+                let active = board_number(&row["active"]);
+                let standby = board_number(&row["standby"]);
                 let epoch = row["epoch"].as_u64().unwrap();
                 found = Some(Roles { active, standby, idle: 3 - active - standby, epoch });
             }
@@ -164,12 +163,8 @@ impl Cluster {
     }
 
     pub(crate) fn master(&self) -> usize {
-        index(&self.mesh.boards[0].status().unwrap()["master"]["name"])
+        board_number(&self.mesh.boards[0].status().unwrap()["master"]["name"])
     }
-}
-
-fn index(board_name: &Value) -> usize {
-    board_name.as_str().unwrap()["pi-".len()..].parse().unwrap()
 }
 
 /// The folder with the programs of PostgreSQL. Skips the test if there is none.

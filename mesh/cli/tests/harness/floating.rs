@@ -1,6 +1,6 @@
 //! A service with floating IP addresses on a LAN, and a client host (`PHONE`) that sends requests to the service.
 
-use hedgerow_testkit::{Board, Lan, has_programs};
+use hedgerow_testkit::{Board, Lan, board_number, has_programs};
 use serde_json::Value;
 
 use super::program::HEDGEROW;
@@ -40,7 +40,7 @@ pub(crate) fn ps_row(board: &Board) -> Value {
 }
 
 pub(crate) fn active(board: &Board) -> usize {
-    ps_row(board)["active"].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
+    board_number(&ps_row(board)["active"])
 }
 
 /// The boards that have this address.

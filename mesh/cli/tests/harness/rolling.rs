@@ -31,8 +31,7 @@ impl Trio {
         let mut listen = Vec::new();
         let boards = form_mesh(HEDGEROW, 3, |board, at| {
             up(board, at, "/ip4/127.0.0.1/udp/0/quic-v1", preset);
-            let nodes = board.nodes();
-            let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
+            let me = board.own_node();
             listen.push(me["addresses"][0].as_str().unwrap().to_owned());
         });
         until_formed(&boards);

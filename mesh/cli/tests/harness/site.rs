@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, Running, TempDir, finish_within, has_programs, temp_dir, until_within,
+    Board, Lan, Outcome, Running, TempDir, board_number, finish_within, has_programs, temp_dir,
+    until_within,
 };
 use serde_json::Value;
 
@@ -129,8 +130,7 @@ impl Site {
             row = self.boards[0].ps()[0].take();
             row["state"] == "running" && row["ready"] == true && row["fill"].is_null()
         });
-        let host = |role: &str| row[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
-        (host("active"), host("standby"))
+        (board_number(&row["active"]), board_number(&row["standby"]))
     }
 
     /// Unplugs a board and kills its processes. Unlike in a power cut, its unsynced data remains.

@@ -7,7 +7,7 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 #[test]
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let mut founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.run("a.toml", "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n");
     // The guest is the standby. An active would find its service again, and show it as paused.
     let mut guest = Board::joined(&founder, "guest");

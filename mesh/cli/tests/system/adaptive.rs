@@ -4,7 +4,6 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use hedgerow_testkit::{Board, until};
-use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
@@ -19,11 +18,6 @@ fn run(board: &Board, name: &str, words: &str) {
 fn starts(board: &Board, name: &str) -> Vec<String> {
     let path = board.home.join(format!("services/{name}.1000/starts"));
     fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect()
-}
-
-fn ps_row(board: &Board, name: &str) -> Value {
-    let all = board.ps();
-    all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
 }
 
 #[test]
@@ -55,10 +49,10 @@ fn only_services_that_name_a_capacity_follow_it() {
     });
     until("it has one slot less", || starts(&board, "slots") == ["127.0.0.1 2", "127.0.0.1 1"]);
     assert!(ordered.elapsed() >= Duration::from_secs(60));
-    until("it has no memory", || ps_row(&board, "memory")["state"] == "stopped");
-    assert_eq!(ps_row(&board, "memory")["why"], "it waits until this board has free memory");
+    until("it has no memory", || board.instance("memory")["state"] == "stopped");
+    assert_eq!(board.instance("memory")["why"], "it waits until this board has free memory");
     run(&board, "late", "${HEDGEROW_MEMORY_MIB}");
-    assert_eq!(ps_row(&board, "late")["state"], "stopped");
+    assert_eq!(board.instance("late")["state"], "stopped");
     assert_eq!(board.text(&["status", "--check"]).code, Some(0));
 
     board.json(&["stop", "encoder"]);

@@ -89,9 +89,7 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
     use hedgerow::proto::wire::codec;
 
     let founder = Board::founder(HEDGEROW);
-    hedgerow_testkit::until("a master is elected", || {
-        founder.status().unwrap()["master"]["reigns"] == true
-    });
+    founder.until_master();
     let own = founder.json(&["ticket", "new"])["ticket"].as_str().unwrap().to_owned();
     let member = Ticket::parse(&own).unwrap();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();

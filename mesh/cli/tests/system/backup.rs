@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{
-    Board, Outcome, SmallDisk, TIMEOUT, TempDir, finish, finish_within, random_bytes, temp_dir,
-    until,
+    Board, Outcome, SmallDisk, TIMEOUT, TempDir, board_number, finish, finish_within, random_bytes,
+    temp_dir, until,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -73,7 +73,7 @@ fn summary(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
     let mut all = Vec::new();
     for it in boards[0].ps().as_array().unwrap() {
         let (name, mut mark) = (it["instance"].as_str().unwrap(), Vec::new());
-        let number: usize = it["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
+        let number = board_number(&it["active"]);
         let folder = boards[number].home.join("services").join(name);
         until(&format!("{name} has its mark"), || {
             let places = ["state/mark", "volumes/data/mark"].map(|it| fs::read(folder.join(it)));

@@ -64,7 +64,7 @@ fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
         [&founder, &guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
     });
 
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let file = founder.home.join("service.toml");
     fs::write(&file, "name = \"a\"\ncommand = [\"/bin/true\"]\n").unwrap();
     let mut run = founder.command(&["run", file.to_str().unwrap(), "-o", "json"]);

@@ -149,7 +149,7 @@ fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
 fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"while date >>state/x; do sleep 0.1; done\"]\n\
                 state = \"state\"\nreplicate.engine = \"folder\"\n";
@@ -179,7 +179,7 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
 fn a_service_whose_disk_is_missing_continues_on_the_standby() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"ls state; exec sleep 1000\"]\nstate = \"state\"\n";
     fs::write(&file, text).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, board_number, skip, temp_dir, until};
 
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
@@ -32,7 +32,7 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
     }
     let (founder, outside) = (Board::founder(HEDGEROW), temp_dir());
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let text = PICKY.replace("OUTSIDE", outside.path().to_str().unwrap());
     let ran = founder.json(&["run", &file(&founder, &text)]);
     let (active, standby) =
@@ -79,7 +79,7 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
     }
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.json(&["run", &file(&founder, DEPENDENT)]);
     until("the drill is reported, and the service is protected", || {
         [&founder, &guest].into_iter().map(service).all(|it| {
@@ -106,7 +106,7 @@ fn run_failing(boards: &[Board]) -> &Board {
 }
 
 fn board_with(boards: &[Board], role: &str) -> usize {
-    service(&boards[0])[role].as_str().unwrap().trim_start_matches("pi-").parse().unwrap()
+    board_number(&service(&boards[0])[role])
 }
 
 fn two_weak_boards() -> Option<WeakMesh> {
@@ -159,7 +159,7 @@ fn a_failed_drill_counts_between_two_releases() {
         let [active, standby] = &mut boards;
         active.init_or_join(None);
         active.up("active");
-        until("a master is elected", || active.status().unwrap()["master"]["reigns"] == true);
+        active.until_master();
         active.json(&["run", &file(active, &DEPENDENT.replace("networks", "# networks"))]);
         standby.init_or_join(Some(active));
         standby.up("standby");

@@ -165,7 +165,7 @@ impl Lab {
         command.env("HEDGEROW_SENSORS_ROOT", lab.path("sensors"));
         lab.0[0].up_as(command);
         (1..3).for_each(|_| add_board(&mut lab.0, &[]));
-        until("three boards vote", || lab.0[0].status().unwrap()["master"]["voters_up"] == 3);
+        lab.0[0].until_three_voters();
 
         let mut sleeper = Board::invited_by(&lab.0[0]);
         let settings = "[power]\nsuspend = 'kill -STOP $PPID'\nsleep_after = 'off'";

@@ -45,7 +45,7 @@ fn endpoint(board: &Board) -> Option<String> {
 #[test]
 fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
     let mut founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.json(&["run", &file(&founder, HTTP_SERVER)]);
     let first = endpoint(&founder).expect("`run` waits until it answers");
     assert!(TcpStream::connect(&first).is_ok());
@@ -74,7 +74,7 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
 fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     // `run` reports that the service does not work.
     founder.try_json(&["run", &file(&founder, NO_LISTENER)]).failure(1, "not-running");
     let (before, mut after) = (service(&founder), Value::Null);
@@ -108,7 +108,7 @@ fail_after = 1
 #[test]
 fn a_health_command_runs_as_a_part_of_its_service() {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.json(&["run", &file(&founder, HEALTH_COMMAND)]);
     let folder = founder.home.join("services/commanded");
     let sees_key = fs::read_to_string(folder.join("seen")).unwrap().contains("identity.key");

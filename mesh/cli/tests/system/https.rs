@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use hedgerow_testkit::{Running, TIMEOUT, finish_within, until, until_within};
+use hedgerow_testkit::{Running, TIMEOUT, board_number, finish_within, until, until_within};
 
 use crate::harness::containers::{Home, PHONE};
 
@@ -68,7 +68,7 @@ fn the_same_certificate_is_served_after_the_death_of_the_proxy() {
     // Traefik does not sync its file, so the standby may be a second behind.
     home.boards[0].sync_standby("proxy");
     let proxy = services().into_iter().find(|it| it["instance"] == "proxy").unwrap();
-    let active = proxy["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
+    let active = board_number(&proxy["active"]);
     home.lan.kill_all(active);
     assert!(home.lan.plug(active, false));
     assert_eq!(page_and_certificate(), before);

@@ -3,10 +3,11 @@
 
 use std::fs;
 
-use hedgerow_testkit::{Board, Lan, form_mesh, until};
+use hedgerow_testkit::{Board, Lan, board_number, form_mesh, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
+use crate::health::service;
 use crate::set_aside::content;
 
 /// The service ends by itself, in case the test is killed.
@@ -17,11 +18,6 @@ state = "state"
 on_isolation = "keep-running"
 replicate = { every = "500ms" }
 "#;
-
-/// The service's row in `ps` on this board.
-fn ps_row(board: &Board) -> Value {
-    board.ps()[0].clone()
-}
 
 fn log(board: &Board) -> String {
     fs::read_to_string(board.home.join("services/goes-on/state/log")).unwrap_or_default()
@@ -36,16 +32,15 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     until("three boards are voters", || boards.iter().all(|b| b.status().map_or(0, voters) == 3));
     boards[0].run("goes-on.toml", KEEPS_RUNNING);
     until("it is protected", || {
-        let row = ps_row(&boards[0]);
+        let row = service(&boards[0]);
         row["state"] == "running" && row["ready"] == true
     });
-    let before = ps_row(&boards[0]);
-    let host = |name: &Value| name.as_str().unwrap()["pi-".len()..].parse::<usize>().unwrap();
-    let (alone, epoch) = (host(&before["active"]), before["epoch"].as_u64().unwrap());
+    let before = service(&boards[0]);
+    let (alone, epoch) = (board_number(&before["active"]), before["epoch"].as_u64().unwrap());
     let other = (alone + 1) % 3;
     assert!(lan.plug(alone, false));
     until("another board runs the service", || {
-        let row = ps_row(&boards[other]);
+        let row = service(&boards[other]);
         row["epoch"].as_u64() > Some(epoch) && row["state"] == "running"
     });
     let length = log(&boards[alone]).len();
@@ -53,14 +48,14 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     let starts = log(&boards[alone]).lines().filter(|line| *line == "1").count();
     assert_eq!(starts, 1, "the service was not restarted");
     assert_eq!(
-        ps_row(&boards[alone])["epoch"],
+        service(&boards[alone])["epoch"],
         before["epoch"],
         "this board cannot know a newer epoch"
     );
 
     assert!(lan.plug(alone, true));
     until("the isolated service has stopped", || {
-        let row = ps_row(&boards[alone]);
+        let row = service(&boards[alone]);
         row["epoch"].as_u64() > Some(epoch) && row["active"] != before["active"]
     });
     until("its board reports that the service ran twice", || {

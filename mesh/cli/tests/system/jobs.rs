@@ -5,7 +5,6 @@ use std::fs;
 use std::process::Stdio;
 
 use hedgerow_testkit::{Board, TempDir, temp_dir, until};
-use serde_json::Value;
 
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::program::HEDGEROW;
@@ -58,20 +57,15 @@ impl Outside {
     }
 }
 
-fn ps_row(board: &Board, name: &str) -> Value {
-    let all = board.ps();
-    all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
-}
-
 #[test]
 fn no_due_time_runs_twice_while_boards_die() {
     let Some(_network) = own_network() else { return };
     let (mut boards, outside) = (mesh_of(3), Outside(temp_dir()));
-    until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
+    boards[0].until_three_voters();
     let ran = boards[0].json(&["run", &outside.file(&boards[0], TICK)]);
     assert!(ran["job"]["next"].is_u64(), "{ran}");
     until("it has run, and is protected", || {
-        let it = ps_row(&boards[0], "tick");
+        let it = boards[0].instance("tick");
         it["ready"] == true && it["job"]["last"]["outcome"] == "succeeded"
     });
 
@@ -86,12 +80,12 @@ fn no_due_time_runs_twice_while_boards_die() {
     });
     outside.set("hang", false);
     until("it runs again", || {
-        let it = ps_row(&boards[0], "tick");
+        let it = boards[0].instance("tick");
         it["job"]["last"]["outcome"] == "succeeded" && it["failing"] == false
     });
     assert!(boards[0].log().contains("missed"), "{}", boards[0].log());
 
-    let active = ps_row(&boards[0], "tick")["active"].clone();
+    let active = boards[0].instance("tick")["active"].clone();
     let active = boards.iter().find(|it| it.status().unwrap()["name"] == active).unwrap();
     let kept = fs::read_to_string(active.home.join("services/tick/state/runs")).unwrap();
     let succeeded = before[..before.len() - 1].join("\n");
@@ -103,11 +97,11 @@ fn no_due_time_runs_twice_while_boards_die() {
 #[test]
 fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let (mut board, outside) = (Board::founder(HEDGEROW), Outside(temp_dir()));
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     let path = outside.file(&board, ONCE);
     let message = board.try_json(&["run", &path]).failure(1, "job-failed");
     assert!(message.contains("exit code 3"), "{message}");
-    let it = ps_row(&board, "once");
+    let it = board.instance("once");
     assert!(
         it["state"] == "idle" && it["failing"] == true && it["job"]["went_wrong"] == true,
         "{it}"
@@ -119,7 +113,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let name = board.status().unwrap()["name"].as_str().unwrap().to_owned();
     board.crash();
     board.up(&name);
-    until("it rests again", || ps_row(&board, "once")["state"] == "idle");
+    until("it rests again", || board.instance("once")["state"] == "idle");
     assert_eq!(board.json(&["run", &path])["failing"], false);
     assert_eq!(outside.runs(), ["1", "2"]);
     for args in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
@@ -141,7 +135,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     start.wait().unwrap();
     outside.set("hang", false);
     board.up(&name);
-    until("the run is over", || ps_row(&board, "once")["job"]["last"]["turn"]["number"] == 3);
+    until("the run is over", || board.instance("once")["job"]["last"]["turn"]["number"] == 3);
     assert_eq!(outside.runs(), ["1", "2", "3"]);
     assert!(board.text(&["ps"]).prose().contains("last run"));
 
@@ -222,7 +216,7 @@ fn the_job_of_a_revoked_operator_reads_nothing_until_it_is_ordered_again() {
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
     until("a run fails", || {
         founder.try_json(&["restart", "dump"]);
-        ps_row(&founder, "dump")["job"]["last"]["outcome"] == "failed"
+        founder.instance("dump")["job"]["last"]["outcome"] == "failed"
     });
     founder.json(&["run", &on("founder", job)]);
     founder.json(&["restart", "dump"]);

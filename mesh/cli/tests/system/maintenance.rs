@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, form_mesh, until, until_formed};
+use hedgerow_testkit::{Board, board_number, form_mesh, until, until_formed};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
+use crate::health::service;
 
 /// A service that appends the numbers from 1 to a file at every start, so the file shows each start.
 const COUNTS: &str = r#"
@@ -40,19 +41,13 @@ fn voter_count(board: &Board) -> usize {
     status["master"]["voters"].as_array().map_or(0, Vec::len)
 }
 
-fn ps_row(founder: &Board) -> Value {
-    founder.ps()[0].clone()
-}
-
 /// Waits until the service runs in an epoch after `past`, and has a ready standby. Returns the active board.
 fn wait_until_protected(boards: &[Board], past: u64) -> &Board {
     until("it runs, and is protected", || {
-        let it = ps_row(&boards[0]);
+        let it = service(&boards[0]);
         it["epoch"].as_u64() > Some(past) && it["state"] == "running" && it["ready"] == true
     });
-    let active = ps_row(&boards[0])["active"].as_str().unwrap().to_owned();
-    let at: usize = active.strip_prefix("pi-").unwrap().parse().unwrap();
-    &boards[at]
+    &boards[board_number(&service(&boards[0])["active"])]
 }
 
 fn lines(board: &Board) -> Vec<u64> {
@@ -73,7 +68,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     boards[0].run("counts.toml", COUNTS);
 
     let active = wait_until_protected(&boards, 0);
-    let before = ps_row(&boards[0])["epoch"].as_u64().unwrap();
+    let before = service(&boards[0])["epoch"].as_u64().unwrap();
     until("it has counted", || lines(active).len() > 5);
     boards[0].json(&["checkpoint", "counts"]);
     until("the state made by hand is there", || manual_checkpoint(&boards[0]).is_some());
@@ -96,11 +91,11 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
         "the service started from {again} lines, and {counted} had been written"
     );
 
-    let (drained, epoch) = (ps_row(&boards[0]), ps_row(&boards[0])["epoch"].as_u64().unwrap());
+    let (drained, epoch) = (service(&boards[0]), service(&boards[0])["epoch"].as_u64().unwrap());
     let drained = drained["active"].as_str().unwrap();
     boards[0].json(&["drain", drained]);
     wait_until_protected(&boards, epoch);
-    assert_ne!(ps_row(&boards[0])["active"], drained);
+    assert_ne!(service(&boards[0])["active"], drained);
     boards[0].json(&["undrain", drained]);
     assert!(lines(wait_until_protected(&boards, epoch)).len() > again, "a move loses nothing");
 
@@ -165,7 +160,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
         assert!(message.contains("run this command on one of them"), "{message}");
     }
 
-    let epoch = ps_row(&boards[0])["epoch"].as_u64().unwrap();
+    let epoch = service(&boards[0])["epoch"].as_u64().unwrap();
     let time = jiff::Timestamp::from_second(at).unwrap().to_string();
     let restored = boards[0].json(&["restore", "counts", "--at", &time]);
     assert!(restored["at"].as_i64() <= Some(at), "{restored}");
@@ -191,7 +186,7 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     fs::write(&file, COUNTS.replace("60s", "200ms")).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
     let active = wait_until_protected(&boards, 0);
-    let standby = || ps_row(&boards[0])["standby"].as_str().unwrap().to_owned();
+    let standby = || service(&boards[0])["standby"].as_str().unwrap().to_owned();
     let full = standby();
 
     let at: usize = full.strip_prefix("pi-").unwrap().parse().unwrap();
@@ -201,7 +196,7 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     let random: Vec<u8> = (0_u32..1 << 17).flat_map(|n| n.wrapping_pow(7).to_le_bytes()).collect();
     fs::write(active.home.join("services/counts/state/noise"), random).unwrap();
     until("another board stands by", || {
-        let it = ps_row(&boards[0]);
+        let it = service(&boards[0]);
         it["standby"] != full.as_str() && it["ready"] == true && it["fill"].is_null()
     });
     let past = active.events();
@@ -224,14 +219,14 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     let starts = |board: &Board| lines(board).iter().filter(|line| **line == 1).count();
     assert_eq!(starts(again), 1, "the same order again changes nothing");
 
-    let leaver = ps_row(&boards[0])["active"].clone();
+    let leaver = service(&boards[0])["active"].clone();
     again.json(&["leave"]);
     let stays = boards.iter().find(|board| board.home != again.home).unwrap();
     until("another board runs it", || {
-        let it = ps_row(stays);
+        let it = service(stays);
         it["state"] == "running" && it["active"] != leaver
     });
-    let at: usize = ps_row(stays)["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
+    let at = board_number(&service(stays)["active"]);
     let (left, kept) = (lines(again), lines(&boards[at]));
     assert!(kept.starts_with(&left), "the service moved with its last line: {left:?} {kept:?}");
 }

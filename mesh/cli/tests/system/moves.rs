@@ -28,7 +28,7 @@ fn log(board: &Board) -> String {
 fn each_planned_move_lets_the_service_save_first() {
     let mut founder = Board::founder(HEDGEROW);
     let mut guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.json(&["run", &file(&founder, &saver(""))]);
     let runs_with = |wanted: &str| {
         until(wanted, || {
@@ -63,7 +63,7 @@ fn each_planned_move_lets_the_service_save_first() {
 fn what_a_stopped_service_has_saved_outlives_its_board() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let file = file(&founder, &saver(""));
     assert_eq!(founder.json(&["run", &file])["active"], "guest");
     until("it is protected", || service(&founder)["ready"] == true);

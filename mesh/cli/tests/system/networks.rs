@@ -4,8 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use hedgerow_testkit::{Board, until};
-use serde_json::Value;
+use hedgerow_testkit::{board_number, until};
 
 use crate::harness::loopback::{mesh_of, own_network};
 use crate::harness::site::{PHONE, Site, address};
@@ -54,15 +53,6 @@ fn output(site: &Site, host: usize, line: &str) -> String {
 /// The command line that runs a command in the container behind this port of the first board.
 fn inside(port: u16, command: &str) -> String {
     format!("curl -s -m 20 --data-binary '{command}' http://{}:{port}/cgi-bin/sh", address(0))
-}
-
-fn service(board: &Board, name: &str) -> Value {
-    let all = board.ps();
-    all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
-}
-
-fn host_of(service: &Value, role: &str) -> usize {
-    service[role].as_str().unwrap()["pi-".len()..].parse().unwrap()
 }
 
 const PROXY: &str = r#"
@@ -124,8 +114,8 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     site.poll(PHONE, &proxy("wget -qO- app"), "app");
 
     // A proxy such as nginx keeps the address that it has found at its start.
-    until("the shop is protected", || service(&site.boards[0], "shop")["ready"] == true);
-    site.crash(host_of(&service(&site.boards[0], "shop"), "active"));
+    until("the shop is protected", || site.boards[0].instance("shop")["ready"] == true);
+    site.crash(board_number(&site.boards[0].instance("shop")["active"]));
     site.poll(PHONE, &proxy(&format!("wget -qO- {virtual_ip}")), "app");
 }
 
@@ -164,10 +154,10 @@ fn a_port_answers_where_its_file_says_and_a_service_sees_who_calls() {
         "who.toml",
         &format!("name = 'who'\ncommand = ['/usr/bin/python3', '-c', '''{WHO}''']\n{ports}"),
     );
-    until("it is protected", || service(&site.boards[0], "ports")["ready"] == true);
-    let (row, phone) = (service(&site.boards[0], "ports"), address(PHONE));
-    let own = [host_of(&row, "active"), host_of(&row, "standby")];
-    let home_of_who = address(host_of(&service(&site.boards[0], "who"), "active"));
+    until("it is protected", || site.boards[0].instance("ports")["ready"] == true);
+    let (row, phone) = (site.boards[0].instance("ports"), address(PHONE));
+    let own = [board_number(&row["active"]), board_number(&row["standby"])];
+    let home_of_who = address(board_number(&site.boards[0].instance("who")["active"]));
     let get = |host, at: String| output(&site, host, &format!("curl -s -m 5 http://{at}"));
     for host in 0..3 {
         let board = address(host);

@@ -24,7 +24,7 @@ fn assert_refused(board: &Board) {
 #[test]
 fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let ticket = founder.json(&["ticket", "new", "--role", "operator"]);
     let mut second = Board::new(HEDGEROW);
     second.join(ticket["ticket"].as_str().unwrap());

@@ -60,7 +60,7 @@ fn boards(number: Option<u32>) -> [Board; 2] {
     up(&mut founder, "sensor-1", Some(61_001));
     guest.join(&founder.ticket());
     up(&mut guest, "sensor-2", number);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let boards = [founder, guest];
     until_formed(&boards);
     boards
@@ -165,7 +165,7 @@ fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
         return;
     }
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.run(
         "service.toml",
         "name = \"mqtt\"\nstate = \"state\"\ncommand = [\"setpriv\", \"--reuid\", \"daemon\", \"--regid\", \

@@ -47,7 +47,7 @@ impl Fixture {
         // Older kernels also report the lookup of a name as an open.
         let all = WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::CLOSE_NOWRITE;
         inotify::add_watch(&watch, outside.path(), all).unwrap();
-        until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+        board.until_master();
         fs::write(board.home.join("nosy.toml"), SERVICE).unwrap();
         Self { board, outside, watch }
     }

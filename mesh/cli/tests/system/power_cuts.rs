@@ -8,7 +8,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use hedgerow_testkit::{
-    Hardware, Health, TempDir, Unflushed, WeakMesh, has_programs, skip, temp_dir, until,
+    Hardware, Health, TempDir, Unflushed, WeakMesh, board_number, has_programs, skip, temp_dir,
+    until,
 };
 use serde_json::{Value, json};
 
@@ -114,8 +115,7 @@ impl Setup {
                 row["state"] == "running" && row["ready"] == true && row["fsync"] == "protected"
             })
         });
-        let index = |role: &str| row[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
-        (index("active"), index("standby"))
+        (board_number(&row["active"]), board_number(&row["standby"]))
     }
 
     /// Boots these boards, and checks that the next writer finds all acknowledged records. No writer may be running.

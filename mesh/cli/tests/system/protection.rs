@@ -13,7 +13,7 @@ fn founder_with(script: &str) -> Board {
 
 fn founder_with_keys(script: &str, keys: &str) -> Board {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let file = founder.home.join("a.toml");
     let command = format!("['sh', '-c', '{script}; echo written; exec sleep 1000']");
     fs::write(&file, format!("name = 'a'\ncommand = {command}\nstate = 'state'\n{keys}")).unwrap();

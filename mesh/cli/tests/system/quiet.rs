@@ -73,7 +73,7 @@ fn a_service_sees_neither_the_history_nor_its_file() {
         "while :; do cat {home}/.hedgerow-events > {out}/file; \
          curl -s --unix-socket {home}/api.sock http://board/v1/events > {out}/new; mv {out}/new {out}/told; sleep 0.2; done"
     );
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     board.json(&[
         "run",
         &file(&board, &format!("name = 'spy'\ncommand = ['sh', '-c', '{script}']")),

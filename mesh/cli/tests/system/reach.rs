@@ -37,7 +37,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
         return;
     }
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.run("service.toml", OTHER);
     let (home, program) = (founder.home.display(), founder.program.display());
     let env = format!("env = {{ BOARD = \"{home}\", HEDGEROW = \"{program}\" }}");
@@ -68,7 +68,7 @@ fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_warned() {
     }
     command.arg(up.get_program()).args(up.get_args());
     founder.up_as(command);
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     founder.run("service.toml", OTHER);
     let message = "the system allows no namespaces";
     until("`status` says it", || {

@@ -79,9 +79,7 @@ impl Release {
 
     /// The row of an instance in `ps`.
     fn instance(&self, service: &str) -> Value {
-        let all = self.boards[0].ps();
-        let found = all.as_array().unwrap().iter().find(|it| it["instance"] == service);
-        found.cloned().unwrap_or_default()
+        self.boards[0].instance(service)
     }
 
     /// Waits until the service is in this state and has a ready standby. Returns its epoch and its active board.

@@ -7,7 +7,6 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{Board, TIMEOUT, until};
-use serde_json::Value;
 
 use crate::harness::containers::Home;
 use crate::harness::program::HEDGEROW;
@@ -50,12 +49,6 @@ name = "large"
 command = ["python3", "-c", "import time; data = b'x' * (200 << 20); time.sleep(600)"]
 "#;
 
-/// The row of an instance in `ps`. Null if there is no such instance.
-fn instance(board: &Board, name: &str) -> Value {
-    let all = board.ps();
-    all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
-}
-
 fn has_logged(board: &Board, name: &str, line: &str) -> bool {
     let lines = board.json(&["logs", name])["lines"].clone();
     matches!(&lines.as_array().unwrap()[..], [one] if one.as_str().unwrap().ends_with(line))
@@ -71,7 +64,7 @@ fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside()
         until("the instance has its own log", || has_logged(&board, name, line));
     }
     let _standby = Board::joined(&board, "standby");
-    until("the shard is protected", || instance(&board, "db.1")["ready"] == true);
+    until("the shard is protected", || board.instance("db.1")["ready"] == true);
     board.sync_standby("db.1");
     let archive = board.home.join("shard.tar");
     board.json(&["export", "db.1", archive.to_str().unwrap()]);
@@ -105,14 +98,14 @@ fn two_replicas_of_a_container_run_on_one_board() {
     let board = &home.boards[0];
     for (name, page) in [("web", "page 0"), ("web.1", "page 1")] {
         until("the replica answers", || {
-            let endpoint = instance(board, name)["endpoints"][0].clone();
+            let endpoint = board.instance(name)["endpoints"][0].clone();
             let Some((_, address)) = endpoint.as_str().and_then(|it| it.split_once('=')) else {
                 return false;
             };
             let answer = home.lan.output(0, &format!("curl -sf -m 12 http://{address}/")).stdout;
             String::from_utf8_lossy(&answer).trim() == page
         });
-        assert_eq!(instance(board, name)["active"], "pi-0");
+        assert_eq!(board.instance(name)["active"], "pi-0");
         until("the replica has its own log", || has_logged(board, name, page));
     }
     until("another board leads to them", || home.page(1, "").starts_with("page"));
@@ -123,7 +116,7 @@ fn a_removed_replica_first_drains_its_connections() {
     let board = Board::founder(HEDGEROW);
     board.run("service.toml", ECHO);
     let port = |name: &str| {
-        instance(&board, name)["endpoints"][0].as_str()?.rsplit(':').next()?.parse::<u16>().ok()
+        board.instance(name)["endpoints"][0].as_str()?.rsplit(':').next()?.parse::<u16>().ok()
     };
     until("both serve", || port("echo").is_some() && port("echo.1").is_some());
     let stream = TcpStream::connect(("127.0.0.1", port("echo.1").unwrap())).unwrap();
@@ -141,7 +134,7 @@ fn a_removed_replica_first_drains_its_connections() {
         assert_eq!(answer, "still here\n");
     }
     drop(client);
-    until("the replica is gone", || instance(&board, "echo.1").is_null());
+    until("the replica is gone", || board.instance("echo.1").is_null());
     assert!(scale.wait().unwrap().success());
     assert!(!board.log().contains("still has clients"), "it ended with its client");
 }

@@ -79,7 +79,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     // These boards join later, so they have received no order.
     let (second, third) = (operator(&founder, "second"), operator(&founder, "third"));
     until("a standby has fetched them", || revisions_on(&second) + revisions_on(&third) == 2);
-    until("all three vote", || second.status().unwrap()["master"]["voters_up"] == 3);
+    second.until_three_voters();
     until("it is protected", || service(&founder)["ready"] == true);
     founder.crash();
     fs::remove_dir_all(dir.path()).unwrap();

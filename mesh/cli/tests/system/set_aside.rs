@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, Lan, TempDir, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, TempDir, board_number, finish, skip, temp_dir, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -34,9 +34,7 @@ impl Site {
         let boards = lan.mesh(HEDGEROW, "wan", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
         let site = Self { boards, lan, dir };
         site.make_image("1");
-        until("three boards decide", || {
-            site.boards[0].status().unwrap()["master"]["voters_up"] == 3
-        });
+        site.boards[0].until_three_voters();
         Some(site)
     }
 
@@ -62,7 +60,7 @@ impl Site {
 
     fn active(&self) -> &Board {
         let service = self.service();
-        &self.boards[service["active"].as_str().unwrap()["pi-".len()..].parse::<usize>().unwrap()]
+        &self.boards[board_number(&service["active"])]
     }
 
     fn settle(&self) {
@@ -134,7 +132,7 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
         until("it has written", || outcome.code != Some(0) || content(&log) == format!("{word}\n"));
         outcome
     };
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     assert_eq!(run("state", "one", &[]).code, Some(0));
     let (before, refused) = (board.ps()[0]["spec"].clone(), run("data", "two", &[]));
     assert!(refused.err.contains("`state`") && refused.err.contains("--set-aside"), "{refused:?}");

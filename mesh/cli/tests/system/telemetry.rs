@@ -145,7 +145,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
         "for it in \"\" /history?board=guest; do curl -s --unix-socket {home}/api.sock http://board/v1/telemetry$it; done > {out}/new; \
          mv {out}/new {out}/told; sleep 1000"
     );
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let service = format!(
         "name = 'web'\ncommand = ['sh', '-c', '{script}']\nspare = 0\nplace.constraints = ['node.hostname == guest']"
     );

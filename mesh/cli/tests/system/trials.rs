@@ -27,7 +27,7 @@ update = "move"
 fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.until_master();
     let run =
         |name, line, keys| founder.try_json(&["run", &file(&founder, &version(name, line, keys))]);
     let state = || {

@@ -92,7 +92,7 @@ fn a_late_failure_names_the_rollback_whose_data_outlives_its_board() {
     boards[0].json(&["undrain", "pi-0"]);
     let has_two_copies = |board: &Board| kept(board).iter().any(|it| it["boards"][1].is_string());
     until("the standby has the state", || has_two_copies(&boards[0]));
-    until("all three vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
+    boards[0].until_three_voters();
 
     let active = if service(&boards[0])["active"] == "pi-1" { 1 } else { 2 };
     boards.remove(active).kill();
@@ -116,7 +116,7 @@ fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
     let (mut board, dir) = (disk.board(HEDGEROW), temp_dir());
     board.json(&["init", "home"]);
     board.up("founder");
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     let (dir, engine) = (dir.path(), "replicate.engine = 'folder'");
     run(&board, dir, "v1", engine).json();
     run(&board, dir, "v2", engine).json();

@@ -58,10 +58,6 @@ fn is_installed(program: &str, package: &str) -> bool {
     is_there
 }
 
-fn until_master(board: &Board) {
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
-}
-
 #[test]
 fn each_route_needs_a_token_and_each_order_needs_the_role() {
     let (board, api) = founder("");
@@ -123,7 +119,7 @@ fn a_token_ends_with_its_streams_and_is_hidden_from_services() {
     board.try_json(&["token", "rm", "page"]).failure(4, "not-found");
     until("the token expires", || brief.get("/v1/status").status == 401);
 
-    until_master(&board);
+    board.until_master();
     let tokens = folder.display();
     let script = format!(
         "(ls {tokens}; mkdir -p {tokens}; touch {tokens}/x) >out; mv out saw; exec sleep 1000"

@@ -7,7 +7,6 @@ use std::process::Command;
 
 use hedgerow_testkit::{Board, SmallDisk, finish, until};
 use rustix::process::geteuid;
-use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
@@ -53,15 +52,15 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
     let entered = first.client().try_json(&["--via", "nas", "ps"]);
     assert!(entered.err.contains("serves no clients"), "{}", entered.err);
     first.json(&["run", &file(&first, LAMP)]);
-    until("the lamp is on both boards", || instance(&second, "lamp")["state"] == "running");
+    until("the lamp is on both boards", || second.instance("lamp")["state"] == "running");
 
     first.json(&["run", &file(&first, &LAMP.replace("lamp", "bell").replace("everywhere", "#"))]);
-    until("the witness knows the order", || instance(&witness, "bell")["ready"] == true);
+    until("the witness knows the order", || witness.instance("bell")["ready"] == true);
 
     let ticket = first.ticket();
     first.kill();
     until("the second board runs the service, and is master", || {
-        let vault = instance(&second, "vault");
+        let vault = second.instance("vault");
         vault["state"] == "running"
             && vault["active"] == "second"
             && second.status().unwrap()["master"]["name"] == "second"
@@ -69,7 +68,7 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
     until("the dead board is no standby", || {
         second.text(&["status"]).prose().contains("without a standby: bell, vault")
     });
-    assert!(!survives(&&second) && instance(&witness, "lamp").is_null());
+    assert!(!survives(&&second) && witness.instance("lamp").is_null());
     first.try_json(&["join", "--witness", &ticket]).failure(7, "witness");
 
     witness.kill();
@@ -129,15 +128,4 @@ fn up(board: &Board, name: &str) -> Command {
 
 fn has_notice(board: &Board, code: &str) -> bool {
     board.status().unwrap()["notices"].as_array().into_iter().flatten().any(|it| it["code"] == code)
-}
-
-fn instance(board: &Board, name: &str) -> Value {
-    board
-        .ps()
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|it| it["instance"] == name)
-        .cloned()
-        .unwrap_or_default()
 }

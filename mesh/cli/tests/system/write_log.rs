@@ -71,9 +71,7 @@ impl Cluster {
             cluster.boards.push(board);
             cluster.up(number);
         }
-        until("three boards decide", || {
-            cluster.boards[0].status().unwrap()["master"]["voters_up"] == 3
-        });
+        cluster.boards[0].until_three_voters();
         Some(cluster)
     }
 
@@ -293,7 +291,7 @@ fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
         return skip(&why);
     }
     let (board, disk) = (Board::founder(HEDGEROW), temp_dir());
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     let run = |name: &str, keys: &str| {
         let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\nstate = 'state'\n{keys}");
         board.json(&["run", &file(&board, &text)]);

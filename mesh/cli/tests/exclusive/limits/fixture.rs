@@ -71,7 +71,7 @@ impl Fixture {
             board.up_with(name, &["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &label]);
         });
         let target = &boards[0];
-        until("three boards vote", || target.status().unwrap()["master"]["voters_up"] == 3);
+        target.until_three_voters();
         let file = target.home.join("kv.toml");
         let command = format!(
             "command = [{:?}, 'kv', '--data=state', '--port=${{PORT_HTTP}}']",
@@ -109,8 +109,7 @@ impl Fixture {
 }
 
 pub(super) fn address(board: &Board, part: &str) -> String {
-    let nodes = board.nodes();
-    let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
+    let me = board.own_node();
     let mut all = me["addresses"].as_array().unwrap().iter().filter_map(Value::as_str);
     all.find(|it| it.starts_with("/ip4/127.0.0.1/") && it.contains(part)).unwrap().to_owned()
 }

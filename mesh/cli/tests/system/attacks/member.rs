@@ -25,8 +25,7 @@ pub(super) fn frame(head: Head, body: &[u8]) -> Vec<u8> {
 impl Member {
     /// Joins with a new key, so no earlier attack counts against this member.
     pub(super) async fn join(board: &Board, ticket: &Ticket) -> Self {
-        let nodes = board.nodes();
-        let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
+        let me = board.own_node();
         let key = Keypair::from_seed(&hedgerow::net::random_seed());
         let mut connection = Line::dial(&key, me["addresses"][0].as_str().unwrap()).await.unwrap();
         let mut hello = hello(ticket, &key, &key);

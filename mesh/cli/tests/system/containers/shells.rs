@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, TempDir, finish, form_mesh, skip, temp_dir, until, until_formed,
+    Board, Lan, Outcome, TempDir, board_number, finish, form_mesh, skip, temp_dir, until,
+    until_formed,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -199,15 +200,15 @@ impl Shells {
 
     /// Kills all processes of the board that runs a service, and pulls its cable.
     pub(super) fn kill_active(&self, name: &str) {
-        let active = self.service(name)["active"].as_str().unwrap().replace("pi-", "");
-        self.lan.kill_all(active.parse().unwrap());
-        assert!(self.lan.plug(active.parse().unwrap(), false));
+        let active = board_number(&self.service(name)["active"]);
+        self.lan.kill_all(active);
+        assert!(self.lan.plug(active, false));
     }
 
     /// The folder of a service on its active board.
     pub(super) fn folder_of(&self, name: &str) -> PathBuf {
-        let active = self.service(name)["active"].as_str().unwrap().replace("pi-", "");
-        self.boards[active.parse::<usize>().unwrap()].home.join("services").join(name)
+        let active = board_number(&self.service(name)["active"]);
+        self.boards[active].home.join("services").join(name)
     }
 }
 

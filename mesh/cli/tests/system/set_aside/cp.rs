@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::{Hardware, Unflushed, WeakMesh, temp_dir, until};
+use hedgerow_testkit::{Hardware, Unflushed, WeakMesh, board_number, temp_dir, until};
 
 use super::content;
 use crate::harness::program::HEDGEROW;
@@ -32,8 +32,7 @@ fn a_copy_is_durable_on_both_boards_and_keeps_what_it_overwrites() {
     );
     operator.json(&["stop", "notes"]);
     let row = operator.ps()[0].take();
-    let [active, standby]: [usize; 2] = ["active", "standby"]
-        .map(|role| row[role].as_str().unwrap()["pi-".len()..].parse().unwrap());
+    let [active, standby]: [usize; 2] = ["active", "standby"].map(|role| board_number(&row[role]));
     cp("b", "while stopped");
 
     mesh.cut_power(&[active, standby], Unflushed::Lost);

@@ -13,7 +13,7 @@ fn each_shard_continues_with_its_data_if_the_operator_wants_that() {
         return;
     }
     let board = Board::founder(HEDGEROW);
-    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    board.until_master();
     let laptop = board.client();
     let file = laptop.home.join("notes.toml").display().to_string();
     // The next start appends this word to a file that is named like its shard.
