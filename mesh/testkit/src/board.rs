@@ -12,7 +12,9 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::{Outcome, Running, TIMEOUT, TempDir, finish, temp_dir, until, without_settings};
+use crate::{
+    Outcome, Running, TIMEOUT, TempDir, finish, temp_dir, until, until_some, without_settings,
+};
 
 /// A data folder and, while it runs, its daemon.
 pub struct Board {
@@ -319,12 +321,7 @@ impl Board {
     /// Waits until the daemon has ended and returns its exit code.
     pub fn wait_exit(&mut self) -> Option<i32> {
         let mut daemon = Running(self.daemon.take().unwrap());
-        let mut exit = None;
-        until("the daemon ends", || {
-            exit = daemon.0.try_wait().unwrap();
-            exit.is_some()
-        });
-        exit.unwrap().code()
+        until_some("the daemon ends", || daemon.0.try_wait().unwrap()).code()
     }
 }
 

@@ -28,5 +28,5 @@ pub use random::{Rng, random_bytes};
 pub use rounds::{rounds, seeds};
 pub use skip::{has_programs, has_root, skip};
 pub use temp::{TempDir, temp_dir, temp_root};
-pub use wait::{TIMEOUT, until, until_within};
+pub use wait::{TIMEOUT, until, until_some, until_some_within, until_within};
 pub use weak::{Card, CardMetrics, CardReader, Hardware, Health, Speed, Unflushed, WeakMesh};

@@ -26,3 +26,24 @@ pub fn until_within(what: &str, timeout: Duration, mut condition: impl FnMut() -
         check_start = Instant::now();
     }
 }
+
+/// Polls until `find` returns a value. Panics after [`TIMEOUT`].
+#[track_caller]
+pub fn until_some<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
+    until_some_within(what, TIMEOUT, find)
+}
+
+/// Polls until `find` returns a value. Panics after `timeout`.
+#[track_caller]
+pub fn until_some_within<T>(
+    what: &str,
+    timeout: Duration,
+    mut find: impl FnMut() -> Option<T>,
+) -> T {
+    let mut found = None;
+    until_within(what, timeout, || {
+        found = find();
+        found.is_some()
+    });
+    found.unwrap()
+}

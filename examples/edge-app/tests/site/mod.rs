@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, TIMEOUT, get_within, until, until_formed};
+use hedgerow_testkit::{Board, TIMEOUT, get_within, until, until_formed, until_some};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -108,17 +108,14 @@ impl Site {
 
     /// Like `settled`, but the engine must run on another board than `former`.
     pub(crate) fn settled_without(&self, former: usize) -> usize {
-        let mut found = None;
-        until("another board could take over", || {
+        until_some("another board could take over", || {
             let all = self.sockets.ask("/v1/instances").unwrap_or_default();
             let engine = &all[0];
             let is_ready = ["ready", "current"].iter().all(|part| engine[part] == true);
             let active = engine["active"].as_str().and_then(|name| name.strip_prefix("board-"));
             let active = active.and_then(|number| number.parse().ok());
-            found = active.filter(|active| is_ready && *active != former);
-            found.is_some()
-        });
-        found.expect("the condition was true")
+            active.filter(|active| is_ready && *active != former)
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::until;
+use hedgerow_testkit::{until, until_some};
 use rustix::process::Signal;
 
 use crate::harness::containers::Home;
@@ -113,15 +113,14 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
     let words = |board: usize| {
         home.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
         let folder = home.boards[board].home.join("services/pair/volumes/ask");
-        let mut words = String::new();
+
         // Retry, because each checkpoint closes the connection between the containers.
-        until("both containers answer", || {
+        until_some("both containers answer", || {
             fs::write(folder.join("now"), "").unwrap();
             until("web has asked", || !folder.join("now").exists());
-            words = home.page(board, "ask/words");
-            words.split_whitespace().count() == 2
-        });
-        words
+            let words = home.page(board, "ask/words");
+            (words.split_whitespace().count() == 2).then_some(words)
+        })
     };
     until("it answers", || !home.page(0, "").is_empty());
     let first = words(home.active());

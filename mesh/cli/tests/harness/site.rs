@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hedgerow_testkit::{
     Board, Lan, Outcome, Running, TempDir, board_number, finish_within, has_programs, temp_dir,
-    until_within,
+    until_some_within, until_within,
 };
 use serde_json::Value;
 
@@ -115,12 +115,10 @@ impl Site {
 
     /// Repeats a command until its output contains `wanted`. Returns the output.
     pub(crate) fn poll(&self, host: usize, line: &str, wanted: &str) -> String {
-        let mut output = String::new();
-        until_within(&format!("`{line}` says {wanted}"), SLOW_TIMEOUT, || {
-            output = String::from_utf8_lossy(&self.lan.output(host, line).stdout).into_owned();
-            output.contains(wanted)
-        });
-        output
+        until_some_within(&format!("`{line}` says {wanted}"), SLOW_TIMEOUT, || {
+            let output = String::from_utf8_lossy(&self.lan.output(host, line).stdout).into_owned();
+            output.contains(wanted).then_some(output)
+        })
     }
 
     /// Waits until the standby of the only service is ready. Returns the active and the standby.

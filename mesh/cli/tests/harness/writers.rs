@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use hedgerow_testkit::{get, until};
+use hedgerow_testkit::{get, until, until_some};
 use serde_json::Value;
 
 const WRITERS: usize = 4;
@@ -105,12 +105,10 @@ impl Client {
 
     /// Retries a GET until the service answers.
     fn get(&mut self, path: &str) -> (u16, String) {
-        let mut answer = (0, String::new());
-        until("the service answers", || {
-            answer = self.call("GET", path, "");
-            matches!(answer.0, 200 | 404)
-        });
-        answer
+        until_some("the service answers", || {
+            let (status, body) = self.call("GET", path, "");
+            matches!(status, 200 | 404).then_some((status, body))
+        })
     }
 
     /// The status and the body of the response to one request. Status 0 means that there was no response.

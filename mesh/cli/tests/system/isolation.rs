@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::{Board, Lan, board_number, form_mesh, until};
+use hedgerow_testkit::{Board, Lan, board_number, form_mesh, until, until_some};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -61,13 +61,11 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     until("its board reports that the service ran twice", || {
         boards[alone].events().contains("split-ran")
     });
-    let mut aside = None;
-    until("the data of the isolated service is set aside", || {
+    let aside = until_some("the data of the isolated service is set aside", || {
         let items = boards[alone].json(&["prune", "--dry-run"])["items"].take();
-        aside = items.as_array().unwrap().iter().find(|row| row["reason"] == "split").cloned();
-        aside.is_some()
+        items.as_array().unwrap().iter().find(|row| row["reason"] == "split").cloned()
     });
-    let written = content(aside.unwrap()["path"].as_str().unwrap().as_ref());
+    let written = content(aside["path"].as_str().unwrap().as_ref());
     assert!(written.len() > length + 50, "all its data is kept");
     boards[0].json(&["rm", "goes-on"]);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hedgerow_testkit::{
     Hardware, Health, TempDir, Unflushed, WeakMesh, board_number, has_programs, skip, temp_dir,
-    until,
+    until, until_some,
 };
 use serde_json::{Value, json};
 
@@ -152,18 +152,10 @@ impl Setup {
 
     /// Waits until this board has set data aside for this reason, and returns the entry.
     fn until_set_aside(&self, board: usize, reason: &str) -> Value {
-        let mut found = None;
-        until("the data is set aside", || {
+        until_some("the data is set aside", || {
             let listed = self.mesh.boards[board].json(&["prune", "--dry-run"]);
-            found = listed["items"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .find(|it| it["reason"] == reason)
-                .cloned();
-            found.is_some()
-        });
-        found.unwrap()
+            listed["items"].as_array().unwrap().iter().find(|it| it["reason"] == reason).cloned()
+        })
     }
 
     fn report(&self, name: &str) -> Vec<u64> {

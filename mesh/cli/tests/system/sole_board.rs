@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::net::TcpStream;
 
-use hedgerow_testkit::{TIMEOUT, until};
+use hedgerow_testkit::{TIMEOUT, until, until_some};
 
 use crate::health::file;
 use crate::write_log::Cluster;
@@ -30,18 +30,14 @@ fn answer() -> Option<String> {
 fn a_pinned_service_runs_and_starts_without_the_other_boards() {
     let Some(mut cluster) = Cluster::with(&[]) else { return };
     cluster.boards[0].json(&["run", &file(&cluster.boards[0], PINNED)]);
-    let mut first = None;
-    until("it answers", || {
-        first = answer();
-        first.is_some()
-    });
+    let first = until_some("it answers", answer);
     [0, 2].into_iter().for_each(|board| cluster.cut_power(board));
     until("the others are down", || cluster.boards[1].status().unwrap()["down"] == 2);
-    until("the same process answers", || answer() == first);
+    until("the same process answers", || answer().as_ref() == Some(&first));
 
     cluster.cut_power(1);
     cluster.up(1);
-    until("a new process answers", || answer().is_some_and(|it| Some(it) != first));
+    until("a new process answers", || answer().is_some_and(|it| it != first));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use hedgerow_testkit::{Board, skip, until};
+use hedgerow_testkit::{Board, skip, until, until_some};
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::UnshareFlags;
@@ -408,10 +408,8 @@ fn wait_until_protected(boards: &[Board]) -> (usize, u64) {
         let active = (0..3).find(|at| kv["active"] == name(*at))?;
         is_protected.then_some((active, kv["epoch"].as_u64()?))
     };
-    let mut seen = None;
-    until("three voters are up and the service is protected", || {
-        seen = seen_by(&boards[0]);
-        seen.is_some() && boards.iter().all(|board| seen_by(board) == seen)
-    });
-    seen.unwrap()
+    until_some("three voters are up and the service is protected", || {
+        let seen = seen_by(&boards[0])?;
+        boards.iter().all(|board| seen_by(board) == Some(seen)).then_some(seen)
+    })
 }

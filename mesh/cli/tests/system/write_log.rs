@@ -9,7 +9,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, TempDir, children, has_programs, is_alive, skip, temp_dir, until};
+use hedgerow_testkit::{
+    Board, TempDir, children, has_programs, is_alive, skip, temp_dir, until, until_some,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -150,19 +152,16 @@ impl Cluster {
     /// Waits until the active board shows this value in the service's field `fsync`. Returns the service's row on that
     /// board.
     pub(crate) fn until_fsync(&self, name: &str, fsync: &str) -> Value {
-        let mut row = None;
-        until(&format!("{name} is {fsync}"), || {
+        until_some(&format!("{name} is {fsync}"), || {
             let statuses = self.boards.iter().filter_map(Board::status);
-            row = statuses.into_iter().find_map(|status| {
+            statuses.into_iter().find_map(|status| {
                 let mut rows = status["workloads"].as_array()?.iter();
                 let row =
                     rows.find(|it| it["instance"] == name && it["active"] == status["name"])?;
                 let is_settled = row["state"] == "running" && row["fill"].is_null();
                 (is_settled && row["fsync"] == fsync).then(|| row.clone())
-            });
-            row.is_some()
-        });
-        row.unwrap()
+            })
+        })
     }
 
     fn until_progress(&self, name: &str) {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Lan, Running, until_within};
+use hedgerow_testkit::{Lan, Running, until_some_within, until_within};
 
 use super::SLOW;
 
@@ -82,12 +82,10 @@ impl Writer {
     pub(crate) fn assert_nothing_lost(&self, board: usize) -> usize {
         self.until_commit_after(Instant::now());
         let commits = self.commits.lock().unwrap().clone();
-        let mut lines = None;
-        until_within("the rows are read", SLOW, || {
-            lines = Session::open(&self.command_line, board).query("SELECT id FROM t;", SLOW / 8);
-            lines.is_some()
+        let lines = until_some_within("the rows are read", SLOW, || {
+            Session::open(&self.command_line, board).query("SELECT id FROM t;", SLOW / 8)
         });
-        let found: BTreeSet<usize> = lines.iter().flatten().map(|it| it.parse().unwrap()).collect();
+        let found: BTreeSet<usize> = lines.iter().map(|it| it.parse().unwrap()).collect();
         let lost = Vec::from_iter(commits.iter().map(|it| it.row).filter(|it| !found.contains(it)));
         assert!(lost.is_empty(), "acknowledged rows are lost: {lost:?}");
         commits.len()

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{
     Hardware, Health, Outcome, TIMEOUT, TempDir, Unflushed, WeakMesh, finish, finish_within,
-    has_programs, random_bytes, temp_dir, until, until_within,
+    has_programs, random_bytes, temp_dir, until, until_some_within,
 };
 
 use crate::harness::program::HEDGEROW;
@@ -197,13 +197,10 @@ impl Home {
 
     /// Waits until the container runs.
     fn inside(&self, script: &str) -> String {
-        let mut output = String::new();
-        until_within("the container answers", 2 * TIMEOUT, || {
+        until_some_within("the container answers", 2 * TIMEOUT, || {
             let outcome = self.mesh.boards[0].text(&["exec", "home", "--", "sh", "-c", script]);
-            output = outcome.out;
-            outcome.code == Some(0)
-        });
-        output
+            (outcome.code == Some(0)).then_some(outcome.out)
+        })
     }
 
     /// Fails unless all edited files have one version, and the database is as the service has left it.

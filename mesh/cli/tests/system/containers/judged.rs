@@ -3,7 +3,7 @@
 use std::fs;
 use std::thread;
 
-use hedgerow_testkit::until;
+use hedgerow_testkit::{until, until_some};
 
 use crate::harness::containers::{Home, PHONE};
 
@@ -209,12 +209,7 @@ fn no_entrance_leads_to_a_program(home: &Home) {
                 .iter()
                 .all(|it| ask(home, *board, it, "127.0.0.1:9100") == version)
         };
-        let mut found = None;
-        until(&format!("the {version} program listens"), || {
-            found = (0..3).find(serves);
-            found.is_some()
-        });
-        found.unwrap()
+        until_some(&format!("the {version} program listens"), || (0..3).find(serves))
     };
     board_with("old");
     until("the program is protected", || {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use hedgerow_testkit::{
-    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, temp_dir, until,
+    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, temp_dir, until, until_some,
 };
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
@@ -147,17 +147,14 @@ impl Stay {
 
     /// Waits for an event since the last `unplugged`.
     fn until_event(&mut self, event: &str, text: &str) -> Value {
-        let mut found = None;
-        until(&format!("the demo tells `{event}` with `{text}`"), || {
+        let (number, line) = until_some(&format!("the demo tells `{event}` with `{text}`"), || {
             assert!(self.process.try_wait().unwrap().is_none(), "the demo has ended");
             let out = fs::read_to_string(self.output.path().join("out")).unwrap();
             let lines = out.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
-            found = lines.enumerate().skip(self.read).find(|(_, it)| {
+            lines.enumerate().skip(self.read).find(|(_, it)| {
                 it["event"] == event && it["text"].as_str().unwrap_or_default().contains(text)
-            });
-            found.is_some()
+            })
         });
-        let (number, line) = found.unwrap();
         if event == "unplugged" {
             self.read = number + 1;
         }

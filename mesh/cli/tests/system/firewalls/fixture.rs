@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Output;
 
-use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until_some};
 
 pub(super) struct Fixture {
     pub(super) boards: Vec<Board>,
@@ -113,19 +113,17 @@ impl Fixture {
 
     /// Waits for the first process of a container, and returns its id.
     pub(super) fn process(&self, container: &str) -> String {
-        let (end, mut found) = (format!("\0{}\0", self.mark(container)), None);
-        until(&format!("{container} runs"), || {
+        let end = format!("\0{}\0", self.mark(container));
+        until_some(&format!("{container} runs"), || {
             let all = fs::read_dir("/proc").unwrap().flatten();
-            found = all.flat_map(|it| it.file_name().into_string()).find(|id| {
+            all.flat_map(|it| it.file_name().into_string()).find(|id| {
                 let args = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
                 let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
                 let is_first =
                     status.lines().any(|it| it.starts_with("NSpid") && it.ends_with("\t1"));
                 args.ends_with(&end) && is_first
-            });
-            found.is_some()
-        });
-        found.unwrap()
+            })
+        })
     }
 
     /// The output of a script in a container.

@@ -1,6 +1,6 @@
 //! Compares the mesh with the model. It sees only what a client or an operator can see.
 
-use hedgerow_testkit::until_within;
+use hedgerow_testkit::{until_some_within, until_within};
 use serde_json::Value;
 
 use super::expected::{Expected, Markers, Phase, SERVICES, markers};
@@ -48,12 +48,9 @@ pub(super) fn check(site: &Site, writers: &Writers, model: &mut [Expected]) {
 
 /// The first complete answer counts: a service may never show older data.
 fn read_live(site: &Site, writers: &Writers, service: usize) -> String {
-    let mut found = None;
-    until_within(&format!("{} answers", SERVICES[service]), TIMEOUT, || {
-        found = writers.read(site.here().unwrap(), service);
-        found.is_some()
-    });
-    found.unwrap()
+    until_some_within(&format!("{} answers", SERVICES[service]), TIMEOUT, || {
+        writers.read(site.here().unwrap(), service)
+    })
 }
 
 fn check_kept(site: &Site, name: &str, expected: &mut Expected) {

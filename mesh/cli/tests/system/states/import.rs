@@ -5,7 +5,9 @@ use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{Board, TIMEOUT, finish, finish_within, skip, until, until_within};
+use hedgerow_testkit::{
+    Board, TIMEOUT, finish, finish_within, skip, until, until_some, until_within,
+};
 
 use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with, up};
 
@@ -47,15 +49,12 @@ fn postgres_runs_on_with_the_volume_out_of_an_exported_state() {
         finish(run, "")
     };
     let sql = |text: &str| {
-        let mut answer = String::new();
-        until("the database answers", || {
+        until_some("the database answers", || {
             let mut psql = Command::new(postgres.join("psql"));
             psql.args(["-At", "-U", "postgres", "-h", &format!("127.0.0.{FIRST}"), "-c", text]);
             let outcome = finish(psql, "");
-            answer = outcome.out;
-            outcome.code == Some(0)
-        });
-        answer
+            (outcome.code == Some(0)).then_some(outcome.out)
+        })
     };
     run("old", &[]).json();
     sql("UPDATE words SET word = 'blackthorn'");

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use hedgerow_testkit::{Board, finish, until};
+use hedgerow_testkit::{Board, finish, until_some};
 use serde_json::Value;
 
 pub(super) struct Caller<'a> {
@@ -30,12 +30,10 @@ impl<'a> Caller<'a> {
         let (mut command, out) = (enter(), board.home.join("dashboard.out"));
         command.arg(&board.program).arg("--home").arg(&board.home).arg("dashboard");
         command.stdin(Stdio::null()).stdout(File::create(&out).unwrap());
-        let (server, mut url) = (Process(command.spawn().unwrap()), None);
-        until("the dashboard listens", || {
-            url = url_in(&fs::read_to_string(&out).unwrap());
-            url.is_some()
-        });
-        Self { url: url.unwrap(), token: token(board, "operate"), enter, _server: Some(server) }
+        let server = Process(command.spawn().unwrap());
+        let url =
+            until_some("the dashboard listens", || url_in(&fs::read_to_string(&out).unwrap()));
+        Self { url, token: token(board, "operate"), enter, _server: Some(server) }
     }
 
     /// The status and the answer of a request such as `POST /v1/rebalance`. `null` is no body.
