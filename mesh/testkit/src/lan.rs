@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use anyhow::Result;
 
 use crate::process::run;
-use crate::{Board, Namespace, form_mesh, has_programs, has_root, skip, until_formed};
+use crate::{Board, Namespace, form_mesh, has_programs, has_root, process_ids, skip, until_formed};
 
 /// Hosts are numbered from 0. The interface of each host is called `cable`.
 pub struct Lan {
@@ -79,8 +79,7 @@ impl Lan {
     pub fn kill_all(&self, host: usize) {
         let network = |id: u32| std::fs::read_link(format!("/proc/{id}/ns/net")).ok();
         let (guard, target) = (self.hosts[host].id(), network(self.hosts[host].id()));
-        let entries = std::fs::read_dir("/proc").unwrap().flatten();
-        let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+        let all = process_ids();
         // After `go_to`, the test process may be in that namespace, too.
         let spared = [guard, std::process::id()];
         let victims: Vec<u32> =

@@ -23,7 +23,9 @@ pub use guard::Guard;
 pub use lan::Lan;
 pub use manual::read_page;
 pub use namespace::Namespace;
-pub use process::{Outcome, Running, children, finish, finish_within, is_alive, without_settings};
+pub use process::{
+    Outcome, Running, children, finish, finish_within, is_alive, process_ids, without_settings,
+};
 pub use random::{Rng, random_bytes};
 pub use rounds::{rounds, seeds};
 pub use skip::{has_programs, has_root, skip};

@@ -30,6 +30,13 @@ impl Outcome {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Checks that the command succeeded.
+    #[track_caller]
+    pub fn success(self) -> Self {
+        assert_eq!(self.code, Some(0), "{self:?}");
+        self
+    }
+
     /// The output without its line breaks.
     pub fn prose(&self) -> String {
         self.out.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -104,10 +111,15 @@ pub(crate) fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// The ids of all processes of this computer.
+pub fn process_ids() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
 /// The running processes that `parent` has started.
 pub fn children(parent: u32) -> Vec<u32> {
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let ids = process_ids();
     ids.filter(|id| {
         // `id (name) state parent …`. The name may contain anything, even a bracket.
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();

@@ -12,6 +12,7 @@ use hedgerow::clock::{self, Timer};
 use hedgerow::workload::handle::Handle;
 use hedgerow::workload::instance::{Instance, Limits, Mode};
 use hedgerow::workload::process::{Found, ProcessRuntime, Runtime};
+use hedgerow_testkit::process_ids;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -115,9 +116,7 @@ impl Board {
     /// `HEDGEROW_CONTROL`, which names this folder.
     pub(crate) fn alive(&self) -> Vec<Process> {
         let mark = format!("HEDGEROW_CONTROL={}/", self.folder.join("run").display());
-        let pids = fs::read_dir("/proc")
-            .unwrap()
-            .filter_map(|entry| entry.unwrap().file_name().to_str()?.parse::<i32>().ok());
+        let pids = process_ids().map(u32::cast_signed);
         pids.filter(|pid| {
             let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             environ.windows(mark.len()).any(|window| window == mark.as_bytes())

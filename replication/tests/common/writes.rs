@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
-use hedgerow_testkit::{Rng, random_bytes};
+use hedgerow_testkit::{Rng, Running, random_bytes};
 use memmap2::MmapMut;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process};
@@ -143,24 +143,14 @@ fn random_write(
     Ok(())
 }
 
-/// The child process. It is killed on drop, also if the test fails.
-pub(crate) struct Program(pub(crate) Child);
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub(crate) fn start(root: &Path, seed: u64) -> Program {
+pub(crate) fn start(root: &Path, seed: u64) -> Running {
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "common::writes::program", "--nocapture"])
         .env(FOLDER, format!("{seed} {}", root.display()))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    Program(child.unwrap())
+    Running(child.unwrap())
 }
 
 pub(crate) fn freeze(child: &Child) {

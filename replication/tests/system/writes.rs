@@ -8,11 +8,11 @@ use hedgerow_replication::btrfs::{Snapshots, subvolume};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CaptureOptions, Layer};
-use hedgerow_testkit::Rng;
+use hedgerow_testkit::{Rng, Running};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::ckpt;
-use crate::common::writes::{Program, STATES, assert_same, freeze, full_capture, now_ns, start};
+use crate::common::writes::{STATES, assert_same, freeze, full_capture, now_ns, start};
 use crate::disk::Disk;
 
 /// The active and its standby hold states as snapshots, and only what differs is read and written.
@@ -53,7 +53,7 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
         standby.keep(&[ckpt(seq)]).unwrap();
         if rng.below(8) == 0 {
             // The standby takes over.
-            program = Program(Command::new("true").spawn().unwrap());
+            program = Running(Command::new("true").spawn().unwrap());
             std::mem::swap(&mut active, &mut standby);
             active.begin_from(ckpt(seq)).unwrap();
             assert_same(

@@ -173,8 +173,7 @@ fn write(path: &Path, bytes: u64, random: &mut blake3::OutputReader) {
 fn run(mut command: Command, dir: &Path, repository: &str) -> (f64, u64) {
     command.current_dir(dir);
     let (before, begun) = (size(&dir.join(repository)), Instant::now());
-    let outcome = finish_within(command, "", TIMEOUT);
-    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    finish_within(command, "", TIMEOUT).success();
     (begun.elapsed().as_secs_f64(), size(&dir.join(repository)).saturating_sub(before))
 }
 

@@ -3,11 +3,11 @@
 //! not copied.
 
 use std::fs;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, Lan, TempDir, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, Running, TempDir, skip, temp_dir, until};
 
 use crate::harness::floating::{
     OTHER, PHONE, PUT, STORE, active, boards, has_ip, ps_row, responds, run,
@@ -30,20 +30,8 @@ pub(crate) enum Fault {
     Unplugged,
 }
 
-/// The processes of one board. They are killed when this value is dropped.
-struct Programs(Vec<Child>);
-
-impl Drop for Programs {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 /// Three boards with keepalived, each with the service.
-fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<Programs> {
+fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<[Running; 2]> {
     let start = |number: usize| {
         let home = dir.path().join(number.to_string());
         fs::create_dir_all(&home).unwrap();
@@ -61,7 +49,7 @@ fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<Programs> {
         let program = hedgerow().get_program().to_str().unwrap().to_owned();
         let data = files("data");
         let store = [&*program, "kv", "--data", &data, "--port", "28404", "--listen", "0.0.0.0"];
-        Programs([&mover[..], &store].map(|args| lan.spawn(number, args)).into())
+        [&mover[..], &store].map(|args| Running(lan.spawn(number, args)))
     };
     (0..3).map(start).collect()
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hedgerow_testkit::{children, until};
+use hedgerow_testkit::{children, process_ids, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::containers::Home;
@@ -12,10 +12,9 @@ use crate::memory::MANUAL_COPIES;
 /// The process that has this data folder and this word on its command line.
 fn process(home: &Path, word: &str) -> Option<u32> {
     let home = format!("{}/", home.display());
-    fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
-        let line = fs::read_to_string(entry.path().join("cmdline")).ok()?;
-        let is_match = line.contains(&home) && line.contains(word);
-        entry.file_name().to_str().filter(|_| is_match)?.parse().ok()
+    process_ids().find(|id| {
+        let line = fs::read_to_string(format!("/proc/{id}/cmdline"));
+        line.is_ok_and(|line| line.contains(&home) && line.contains(word))
     })
 }
 

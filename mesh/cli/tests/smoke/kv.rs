@@ -4,15 +4,15 @@ use std::fs::{self, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-use hedgerow_testkit::{TIMEOUT, temp_dir};
+use hedgerow_testkit::{Running, TIMEOUT, temp_dir};
 
 use crate::harness::program::hedgerow;
 
 /// A running store. The process is killed when this value is dropped.
 struct Kv {
-    process: Child,
+    process: Running,
     address: String,
 }
 
@@ -30,7 +30,7 @@ impl Kv {
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let address = line.trim().rsplit(' ').next().unwrap().to_owned();
-        Self { process, address }
+        Self { process: Running(process), address }
     }
 
     fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
@@ -48,13 +48,6 @@ impl Kv {
     }
 }
 
-impl Drop for Kv {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 #[test]
 fn acknowledged_writes_survive_kill_9_and_an_incomplete_record() {
     let dir = temp_dir();
@@ -67,7 +60,7 @@ fn acknowledged_writes_survive_kill_9_and_an_incomplete_record() {
     assert_eq!(kv.http("DELETE", "/k/a", "").0, 204);
     assert_eq!(kv.http("DELETE", "/k/a", "").0, 404);
     assert_eq!(kv.http("PUT", "/k/a", &"x".repeat(64 * 1024 + 1)).0, 413);
-    let pid = kv.process.id();
+    let pid = kv.process.0.id();
     let epoch: serde_json::Value = serde_json::from_str(&kv.http("GET", "/epoch", "").1).unwrap();
     assert_eq!((&epoch["pid"], &epoch["keys"]), (&pid.into(), &1.into()), "{epoch}");
     drop(kv);

@@ -27,8 +27,7 @@ fn long_names_are_not_cut_and_bad_files_get_clear_errors() {
         assert!(command == "nodes" || text.contains(&service), "{text}");
     }
 
-    let outcome = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
-    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    let outcome = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}")).success();
     let message = outcome.err.replace("\n  ", " ");
     assert!(message.contains("`env` and the command go unencrypted"), "{outcome:?}");
     assert!(outcome.err.lines().all(|line| line.chars().count() <= 80), "{outcome:?}");

@@ -24,8 +24,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     let founder = Board::founder(HEDGEROW);
     until("a master is elected", || has_master(&founder));
     assert!(founder.text(&["ps"]).out.starts_with("Nothing runs yet"));
-    let ran = founder.text(&["run", &file(&founder, PRINTS_NAME)]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let ran = founder.text(&["run", &file(&founder, PRINTS_NAME)]).success();
     assert!(ran.out.contains("founder") && ran.out.contains("unprotected"), "{ran:?}");
     until("it runs", || founder.ps()[0]["state"] == "running");
     for args in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {

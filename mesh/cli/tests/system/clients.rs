@@ -7,9 +7,9 @@ mod networks;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, Running, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -19,31 +19,27 @@ use crate::harness::publisher::{Publisher, version};
 use crate::health::{file, service};
 
 /// A command that runs in the background, with its output in a file.
-struct Running(Child, PathBuf);
+struct Background {
+    process: Running,
+    output: PathBuf,
+}
 
-impl Running {
+impl Background {
     fn start(client: &Board, args: &[&str]) -> Self {
         let path = client.home.with_file_name(args[0]);
         let (output, mut command) = (File::create(&path).unwrap(), client.command(args));
         command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-        Self(command.spawn().unwrap(), path)
+        Self { process: Running(command.spawn().unwrap()), output: path }
     }
 
     fn output(&self) -> String {
-        fs::read_to_string(&self.1).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
+        fs::read_to_string(&self.output).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     fn until_failed(&mut self) -> String {
-        until("the command ends", || self.0.try_wait().unwrap().is_some());
-        assert!(!self.0.wait().unwrap().success());
+        until("the command ends", || self.process.0.try_wait().unwrap().is_some());
+        assert!(!self.process.0.wait().unwrap().success());
         self.output()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -84,7 +80,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     assert_fits_screen(&status.out);
     until("it has a standby", || service(&boards[1])["ready"] == true);
 
-    let events = Running::start(&client, &["events", "-f", "-o", "json"]);
+    let events = Background::start(&client, &["events", "-f", "-o", "json"]);
     until("it follows", || events.output().contains("member-up"));
     boards[0].signal(Signal::KILL);
     drop(boards.remove(0));
@@ -141,7 +137,7 @@ fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
     assert!(thief.try_json(&["ps"]).failure(7, "data-folder").contains("join --client"));
 
     // Only the gateway can end this command, because the command starts no remote task.
-    let mut events = Running::start(&client, &["events", "-f", "-o", "json"]);
+    let mut events = Background::start(&client, &["events", "-f", "-o", "json"]);
     until("it follows", || events.output().contains("started"));
     let key = client.json(&["mesh", "ls"])[0]["operator"].clone();
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);

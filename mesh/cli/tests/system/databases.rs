@@ -29,8 +29,7 @@ fn survives(engine: &str, databases: &[&str]) {
     let mut command = Command::new(run);
     command.arg(env!("CARGO_BIN_EXE_hedgerow")).args(["--cuts", "2", "--engine", engine]);
     command.args(databases);
-    let outcome = finish_within(command, "", Duration::from_secs(240));
-    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    let outcome = finish_within(command, "", Duration::from_secs(240)).success();
     assert_eq!(outcome.out.matches(", 0 lost").count(), databases.len(), "{outcome:?}");
 }
 

@@ -37,8 +37,7 @@ fn the_timeline_fits_the_screen_and_keep_keeps_the_folders() {
     let dir = temp_dir();
     // A debug build on a busy machine may need longer for a restart than a lease of the default preset lasts.
     let args = ["--commit", "async", "--keep", "--nodes", "3", "--preset", "wan"];
-    let outcome = finish_within(demo(&dir, &args), "", DEMO_TIMEOUT);
-    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    let outcome = finish_within(demo(&dir, &args), "", DEMO_TIMEOUT).success();
     assert_fits_screen(&outcome.out);
     for line in ["kv is the same process as before", "Moved kv to another board", "checks passed"] {
         assert!(outcome.prose().contains(line), "{line}: {}", outcome.out);

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hedgerow_lab::{Lab, Link, Nat};
-use hedgerow_testkit::{Board, TempDir, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, TempDir, finish, has_programs, skip, temp_dir, until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::harness::program::HEDGEROW;
@@ -20,10 +20,7 @@ struct Terminal(TempDir);
 impl Terminal {
     /// In the terminal, the shell function `h` runs the command `hedgerow`. Skips the test if tmux is not installed.
     fn new(hedgerow: &Command) -> Option<Self> {
-        if Command::new("tmux").arg("-V").output().is_err() {
-            skip("tmux is not installed");
-            return None;
-        }
+        has_programs(&["tmux"]).then_some(())?;
         let terminal = Self(temp_dir());
         fs::create_dir_all(terminal.0.path()).unwrap();
         let args = [hedgerow.get_program()].into_iter().chain(hedgerow.get_args());

@@ -56,8 +56,7 @@ fn run_and_status_name_a_board_that_ignores_a_memory_limit() {
     let file = dir.path().join("idle.toml");
     fs::write(&file, "name = 'idle'\ncommand = ['sleep', '600']\nlimits.memory = '64 MiB'")
         .unwrap();
-    let run = board.try_json(&["run", file.to_str().unwrap()]);
-    assert_eq!(run.code, Some(0), "{run:?}");
+    let run = board.try_json(&["run", file.to_str().unwrap()]).success();
     for text in [run.err, board.status().unwrap()["notices"].to_string()] {
         assert_eq!(text.contains("its memory limit has no effect on "), has_fault, "{text}");
     }

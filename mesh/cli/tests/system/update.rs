@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use hedgerow_testkit::{Board, skip, until, until_some};
+use hedgerow_testkit::{Board, process_ids, skip, until, until_some};
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::UnshareFlags;
@@ -380,8 +380,7 @@ fn crash(board: &mut Board) {
 }
 
 fn shims(home: &Path) -> Vec<Pid> {
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let ids = process_ids().map(u32::cast_signed);
     // Release 0.1.0 has the sockets of its shims in the data folder. Later releases have them in the target of this
     // link.
     let live = fs::read_link(home.join("run/live")).unwrap_or_else(|_| home.to_owned());

@@ -7,9 +7,9 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{Board, Lan, Outcome, finish, skip, until};
+use hedgerow_testkit::{Board, Lan, Outcome, Running, finish, has_programs, skip, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -20,18 +20,21 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 use crate::health::file;
 
 /// A running `hedgerow dashboard`.
-struct Dashboard(Child);
+struct Dashboard {
+    process: Running,
+}
 
 impl Dashboard {
     fn start(board: &Board, flags: &[&str]) -> Self {
         let mut command = board.command(&["dashboard", "-o", "json"]);
-        Self(command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
+        command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped());
+        Self { process: Running(command.spawn().unwrap()) }
     }
 
     /// Reads the next login link that the command prints. Returns the server, and the body of the login request.
     fn link(&mut self) -> (Api, String) {
         let mut line = String::new();
-        BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(self.process.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         let link: Value = serde_json::from_str(&line).unwrap();
         let (url, code) = link["url"].as_str().unwrap().split_once("/#login=").unwrap();
         (Api::at(url), json!({"code": code}).to_string())
@@ -41,21 +44,6 @@ impl Dashboard {
         let (api, login) = self.link();
         (api.with(api.post("/v1/login", &login).json()["token"].as_str().unwrap()), login)
     }
-}
-
-impl Drop for Dashboard {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn is_installed(program: &str, package: &str) -> bool {
-    let is_there = Command::new(program).arg("--version").output().is_ok();
-    if !is_there {
-        skip(&format!("`{program}` is not installed (Debian: {package})"));
-    }
-    is_there
 }
 
 #[test]
@@ -210,7 +198,7 @@ fn curl(certificate: &str, url: &str) -> Outcome {
 
 #[test]
 fn beyond_loopback_it_has_a_certificate_that_stays() {
-    let Some(lan) = Lan::new(1).filter(|_| is_installed("curl", "curl")) else { return };
+    let Some(lan) = Lan::new(1).filter(|_| has_programs(&["curl"])) else { return };
     lan.go_to(0);
     let mut board = Board::initialized(HEDGEROW);
     let url = up(&mut board, "0.0.0.0:4712");
@@ -252,7 +240,7 @@ fn the_link_of_a_client_logs_in_once() {
     assert_eq!(api.post("/v1/login", &login).refusal(), "401 bad-code");
     assert_eq!(api.get("/v1/session").json()["can_order"], true);
     assert_eq!(api.get("/v1/stream").until("status", |_| true)["node"], board.id());
-    dashboard.0.stdin.take().unwrap().write_all(b"\n").unwrap();
+    dashboard.process.0.stdin.take().unwrap().write_all(b"\n").unwrap();
     assert_ne!(dashboard.log_in().0.token, api.token);
     api.with(&token(&client, &[])).get("/v1/nodes").json();
 

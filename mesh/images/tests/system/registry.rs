@@ -5,11 +5,11 @@ mod settings;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use hedgerow_images::{ImageError, Progress, Store, needed_logins, resolve};
-use hedgerow_testkit::{has_programs, temp_dir};
+use hedgerow_testkit::{Running, has_programs, temp_dir};
 use serde_json::json;
 use tar::EntryType;
 
@@ -33,15 +33,8 @@ fn certificate(folder: &Path, name: &str) -> serde_json::Value {
 
 /// A child process that is killed on drop.
 struct Server {
-    child: Child,
+    _process: Running,
     address: String,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-    }
 }
 
 /// Starts `docker-registry` on a free port.
@@ -64,7 +57,7 @@ fn registry(home: &Path, auth: &serde_json::Value, tls: &serde_json::Value) -> S
         .spawn()
         .unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap());
-    let mut server = Server { child, address: String::new() };
+    let mut server = Server { _process: Running(child), address: String::new() };
     let mut line = String::new();
     while log.read_line(&mut line).unwrap() > 0 {
         if let Some((_, rest)) = line.split_once("listening on ") {

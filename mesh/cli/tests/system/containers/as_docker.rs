@@ -13,7 +13,9 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, Lan, TIMEOUT, TempDir, finish, finish_within, skip, temp_dir};
+use hedgerow_testkit::{
+    Board, Lan, TIMEOUT, TempDir, finish, finish_within, has_programs, temp_dir,
+};
 
 use crate::harness::docker::Docker;
 use crate::harness::program::HEDGEROW;
@@ -86,12 +88,7 @@ impl Pair {
     /// here.
     fn new(mounts: &str) -> Option<Self> {
         let lan = Lan::new(3)?;
-        let tools = "runc nft busybox dnsmasq curl";
-        let find = format!("for it in {tools}; do command -v $it || exit 1; done");
-        if !lan.output(NAS, &find).status.success() {
-            skip(&format!("one of these is not installed: {tools}"));
-            return None;
-        }
+        has_programs(&["runc", "nft", "busybox", "dnsmasq", "curl"]).then_some(())?;
         let dir = temp_dir();
         let folder = dir.path().display().to_string();
         fs::write(dir.path().join("resolv.conf"), "search lan\nnameserver 192.0.2.3\n").unwrap();

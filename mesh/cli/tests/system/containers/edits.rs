@@ -45,8 +45,7 @@ impl Home {
     /// Copies a path of the container into the folder.
     fn fetch(&self, path: &str, name: &str) {
         let (source, copy) = (format!("home:{path}"), self.config.join(name));
-        let copied = self.shells.boards[0].text(&["cp", &source, copy.to_str().unwrap()]);
-        assert_eq!(copied.code, Some(0), "{copied:?}");
+        self.shells.boards[0].text(&["cp", &source, copy.to_str().unwrap()]).success();
     }
 
     /// Replaces the project by a copy at the same path, as a new clone does.
@@ -69,15 +68,13 @@ impl Home {
 
     /// Returns the notes and warnings.
     fn run(&self, options: &[&str]) -> String {
-        let ran = self.shells.try_run("home", &APP, options);
-        assert_eq!(ran.code, Some(0), "{ran:?}");
-        ran.err
+        self.shells.try_run("home", &APP, options).success().err
     }
 
     /// Returns the notes and warnings, in one line.
     fn roll_back(&self, arguments: &[&str]) -> String {
-        let done = self.shells.boards[0].text(&[&["rollback", "home"], arguments].concat());
-        assert_eq!(done.code, Some(0), "{done:?}");
+        let done =
+            self.shells.boards[0].text(&[&["rollback", "home"], arguments].concat()).success();
         Vec::from_iter(done.err.split_whitespace()).join(" ")
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, Lan, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, finish, has_programs, temp_dir, until};
 
 use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
@@ -25,9 +25,8 @@ services:
 #[test]
 fn memory_moves_between_the_releases_whichever_has_started_the_container() {
     let (Some(old), Some(lan)) = (released(RELEASE_0_3), Lan::new(2)) else { return };
-    let find = "for it in criu runc nft umoci busybox; do command -v $it || exit 1; done";
-    if !lan.output(0, find).status.success() {
-        return skip("one of these is not installed: criu runc nft umoci busybox");
+    if !has_programs(&["criu", "runc", "nft", "umoci", "busybox"]) {
+        return;
     }
     let dir = temp_dir();
     let mut image =

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use hedgerow_testkit::{finish, skip, until};
+use hedgerow_testkit::{finish, has_programs, until};
 
 use super::shells::Shells;
 
@@ -19,10 +19,7 @@ struct Shop {
 
 impl Shop {
     fn new() -> Option<Self> {
-        if Command::new("sqlite3").arg("-version").output().is_err() {
-            skip("sqlite3 is not installed");
-            return None;
-        }
+        has_programs(&["sqlite3"]).then_some(())?;
         let shells = Shells::with_programs(1, "", "sqlite3")?;
         let shop = Self { original: shells.folder("shop/config").join("app.db"), shells };
         shop.edit("pragma journal_mode = wal; create table t(v); insert into t values (1)");

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use hedgerow_testkit::{
-    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, temp_dir, until, until_some,
+    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, process_ids, temp_dir, until,
+    until_some,
 };
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
@@ -200,8 +201,7 @@ fn processes_in(folder: &std::path::Path) -> Vec<u32> {
         args.windows(wanted.len() + 1)
             .any(|it| it.starts_with(wanted) && matches!(it[wanted.len()], b'/' | 0))
     };
-    let all = fs::read_dir("/proc").unwrap().flatten();
-    let ids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let ids = process_ids();
     ids.filter(|id| is_alive(*id) && (names_it(id, "cmdline") || names_it(id, "environ"))).collect()
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Output;
 
-use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until_some};
+use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, has_programs, temp_dir, until_some};
 
 pub(super) struct Fixture {
     pub(super) boards: Vec<Board>,
@@ -18,11 +18,7 @@ impl Fixture {
     pub(super) fn new(hosts: usize, programs: &str) -> Option<Self> {
         let (lan, dir) = (Lan::new(hosts)?, temp_dir());
         let tools = format!("runc nft iptables umoci busybox curl {programs}");
-        let missing = format!("for it in {tools}; do command -v $it || exit 1; done");
-        if !lan.output(0, &missing).status.success() {
-            skip(&format!("one of these is not installed: {tools}"));
-            return None;
-        }
+        has_programs(&Vec::from_iter(tools.split_whitespace())).then_some(())?;
         let this = Self { boards: Vec::new(), lan, hosts, dir };
         // A new network namespace inherits the setting of this computer.
         (0..hosts).for_each(|host| drop(this.on(host, "echo 0 > /proc/sys/net/ipv4/ip_forward")));

@@ -20,8 +20,7 @@ fn a_copy_is_durable_on_both_boards_and_keeps_what_it_overwrites() {
         dir.path().join(name).display().to_string()
     };
     let cp = |name: &str, text: &str| {
-        let outcome = operator.text(&["cp", &file(name, text), "notes:state/"]);
-        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+        let outcome = operator.text(&["cp", &file(name, text), "notes:state/"]).success();
         outcome.err.contains("files.tar")
     };
     operator.json(&["run", &file("notes.toml", SERVICE)]);

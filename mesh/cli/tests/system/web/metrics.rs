@@ -5,10 +5,10 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, finish, get};
+use hedgerow_testkit::{Board, finish, get, has_programs};
 use serde_json::{Map, Value, json};
 
-use super::{Dashboard, is_installed};
+use super::Dashboard;
 use crate::harness::program::HEDGEROW;
 
 const BOARD_METRICS: &str = "cpu cores frequency memory memory_total disk disk_total network_in \
@@ -88,11 +88,10 @@ fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
     ] {
         assert_eq!(sample(&metrics, name, label), value, "{name} {label}\n{metrics}");
     }
-    if is_installed("promtool", "prometheus") {
+    if has_programs(&["promtool"]) {
         let mut command = Command::new("promtool");
         command.args(["check", "metrics"]);
-        let checked = finish(command, &metrics);
-        assert_eq!(checked.code, Some(0), "{checked:?}");
+        finish(command, &metrics).success();
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{Board, finish, until_some};
+use hedgerow_testkit::{Board, Running, finish, until_some};
 use serde_json::Value;
 
 pub(super) struct Caller<'a> {
@@ -12,11 +12,8 @@ pub(super) struct Caller<'a> {
     token: String,
     /// Makes a command that runs in the network of the server.
     enter: &'a dyn Fn() -> Command,
-    _server: Option<Process>,
+    _server: Option<Running>,
 }
-
-/// A process that ends with the test.
-pub(super) struct Process(Child);
 
 impl<'a> Caller<'a> {
     /// The API of a board that was started with `--api`.
@@ -30,7 +27,7 @@ impl<'a> Caller<'a> {
         let (mut command, out) = (enter(), board.home.join("dashboard.out"));
         command.arg(&board.program).arg("--home").arg(&board.home).arg("dashboard");
         command.stdin(Stdio::null()).stdout(File::create(&out).unwrap());
-        let server = Process(command.spawn().unwrap());
+        let server = Running(command.spawn().unwrap());
         let url =
             until_some("the dashboard listens", || url_in(&fs::read_to_string(&out).unwrap()));
         Self { url, token: token(board, "operate"), enter, _server: Some(server) }
@@ -72,7 +69,7 @@ impl<'a> Caller<'a> {
     ) -> impl Iterator<Item = (String, Value)> + use<> {
         let mut curl = self.curl(request, &body);
         curl.args(["--no-buffer", "--header", "Accept: text/event-stream"]);
-        let mut curl = Process(curl.stdout(Stdio::piped()).spawn().unwrap());
+        let mut curl = Running(curl.stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(curl.0.stdout.take().unwrap()).lines().map(Result::unwrap);
         std::iter::from_fn(move || {
             let _open = &curl;
@@ -90,13 +87,6 @@ impl<'a> Caller<'a> {
         }
         curl.arg(format!("{}{path}", self.url));
         curl
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
