@@ -1,7 +1,6 @@
 //! The clients of the applications. They run on the client host, and know only the floating addresses.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,6 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use data_encoding::BASE64;
+use hedgerow_testkit::status_and_body;
 use serde_json::{Value, json};
 
 use crate::record::Write;
@@ -171,12 +171,9 @@ fn http_json(server: (u8, u16), request: &str, body: &str) -> Option<Value> {
 /// The body of an answer with the status 200. The proxy needs the header `Host`, and Syncthing needs its key.
 fn http((host, port): (u8, u16), request: &str, body: &str) -> Option<String> {
     let address = SocketAddr::from(([192, 0, 2, host], port));
-    let mut socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
-    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
+    let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
     let headers = format!("Host: etcd\r\nX-API-Key: soak\r\nContent-Length: {}", body.len());
-    socket.write_all(format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).ok()?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    (head.split(' ').nth(1)? == "200").then(|| body.to_owned())
+    let request = format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}");
+    let (status, body) = status_and_body(socket, &request, TIMEOUT)?;
+    (status == 200).then_some(body)
 }

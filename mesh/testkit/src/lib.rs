@@ -6,6 +6,7 @@
 mod board;
 mod disk;
 mod guard;
+mod http;
 mod lan;
 mod manual;
 mod namespace;
@@ -20,6 +21,7 @@ mod weak;
 pub use board::{Board, board_number, form_mesh, get, get_within, until_formed};
 pub use disk::SmallDisk;
 pub use guard::Guard;
+pub use http::{round_trip, status_and_body};
 pub use lan::Lan;
 pub use manual::read_page;
 pub use namespace::Namespace;

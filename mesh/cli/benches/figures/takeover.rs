@@ -2,13 +2,13 @@
 //! on a quiet LAN, and with Docker Swarm and keepalived.
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::TcpStream;
 use std::sync::OnceLock;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Lan, TIMEOUT, board_number, until};
+use hedgerow_testkit::{Lan, TIMEOUT, board_number, round_trip, until};
 use serde_json::Value;
 
 use crate::client::median;
@@ -200,11 +200,9 @@ fn until_all_answer(lan: &Lan, services: &[Addresses]) -> (Instant, Vec<String>)
 }
 
 fn page(address: &str) -> io::Result<String> {
-    let (timeout, mut answer) = (Duration::from_secs(1), String::new());
-    let mut stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(b"GET /id HTTP/1.0\r\n\r\n")?;
-    stream.read_to_string(&mut answer)?;
+    let timeout = Duration::from_secs(1);
+    let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout)?;
+    let answer = round_trip(stream, "GET /id HTTP/1.0\r\n\r\n", timeout)?;
     let found = answer.split_once("\r\n\r\n").filter(|(head, _)| head.contains(" 200 "));
     Ok(found.ok_or(io::ErrorKind::InvalidData)?.1.to_owned())
 }

@@ -1,12 +1,11 @@
 //! Three agents that restart one after the other, while a client writes to `hedgerow kv`.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, TIMEOUT, form_mesh, get, until, until_formed};
+use hedgerow_testkit::{Board, TIMEOUT, form_mesh, get, status_and_body, until, until_formed};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -116,13 +115,7 @@ fn up(board: &mut Board, at: usize, listen: &str, preset: &str) {
 
 /// The body of the answer to a request without a body. None if the request has failed.
 fn http(address: &str, method: &str, path: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-    stream
-        .write_all(format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n").as_bytes())
-        .ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    head.split(' ').nth(1)?.starts_with('2').then(|| body.to_owned())
+    let request = format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n");
+    let (status, body) = status_and_body(TcpStream::connect(address).ok()?, &request, TIMEOUT)?;
+    (200..300).contains(&status).then_some(body)
 }

@@ -1,6 +1,5 @@
 //! Clients that write to the service `kv` all the time, wherever it runs, and remember what it acknowledged.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use hedgerow_testkit::{get, until, until_some};
+use hedgerow_testkit::{get, status_and_body, until, until_some};
 use serde_json::Value;
 
 const WRITERS: usize = 4;
@@ -139,14 +138,9 @@ fn value(writer: usize, count: u64) -> String {
 }
 
 fn http(address: SocketAddr, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-    let mut socket = TcpStream::connect_timeout(&address, REPLY_TIMEOUT).ok()?;
-    socket.set_read_timeout(Some(REPLY_TIMEOUT)).ok()?;
+    let socket = TcpStream::connect_timeout(&address, REPLY_TIMEOUT).ok()?;
     let length = body.len();
     let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close");
     let request = format!("{head}\r\ncontent-length: {length}\r\n\r\n{body}");
-    socket.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+    status_and_body(socket, &request, REPLY_TIMEOUT)
 }

@@ -1,12 +1,12 @@
 //! The key-value store as a process: acknowledged writes survive `kill -9`.
 
 use std::fs::{self, OpenOptions};
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 
-use hedgerow_testkit::{Running, TIMEOUT, temp_dir};
+use hedgerow_testkit::{Running, TIMEOUT, status_and_body, temp_dir};
 
 use crate::harness::program::hedgerow;
 
@@ -34,17 +34,12 @@ impl Kv {
     }
 
     fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let mut socket = TcpStream::connect(&self.address).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let socket = TcpStream::connect(&self.address).unwrap();
         let length = body.len();
         let head = "host: x\r\nconnection: close";
         let request =
             format!("{method} {path} HTTP/1.1\r\n{head}\r\ncontent-length: {length}\r\n\r\n{body}");
-        socket.write_all(request.as_bytes()).unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+        status_and_body(socket, &request, TIMEOUT).unwrap()
     }
 }
 

@@ -5,14 +5,14 @@
 //! That run gives a figure, and opens 50 connections a second instead of 30.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, Lan, TIMEOUT, skip, until, until_within};
+use hedgerow_testkit::{Board, Lan, TIMEOUT, round_trip, skip, until, until_within};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -114,11 +114,7 @@ impl Drop for Clients {
 }
 
 fn ask() -> io::Result<String> {
-    let mut stream = TcpStream::connect(BALANCER)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(b"hello\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let answer = round_trip(TcpStream::connect(BALANCER)?, "hello\n", TIMEOUT)?;
     answer.ends_with('.').then_some(answer).ok_or(io::ErrorKind::UnexpectedEof.into())
 }
 

@@ -1,13 +1,12 @@
 //! Services that run as another user than the board's agent. That user has a different uid on each board.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hedgerow_testkit::{Board, TIMEOUT, finish, skip, temp_dir, until, until_formed};
+use hedgerow_testkit::{Board, TIMEOUT, finish, round_trip, skip, temp_dir, until, until_formed};
 use rustix::process::geteuid;
 use serde_json::json;
 
@@ -67,12 +66,8 @@ fn boards(number: Option<u32>) -> [Board; 2] {
 }
 
 fn http(port: u16, request: &str) -> Option<String> {
-    let mut socket = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
-    socket.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).ok()?;
-    Some(answer)
+    let socket = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    round_trip(socket, request, TIMEOUT).ok()
 }
 
 #[test]

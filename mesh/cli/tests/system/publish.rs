@@ -1,11 +1,10 @@
 //! Published ports: every board answers, and a client that knows one address notices a takeover only as a delay.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, Lan, form_mesh, skip, until, until_formed};
+use hedgerow_testkit::{Board, Lan, form_mesh, round_trip, skip, until, until_formed};
 
 use crate::harness::program::HEDGEROW;
 
@@ -37,16 +36,12 @@ fn boards() -> Vec<Board> {
 
 /// Sends one request to a board and returns the answer.
 fn ask(board: usize, request: &str, body: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect((format!("127.0.0.{}", usize::from(FIRST) + board), PORT))?;
-    stream.set_read_timeout(Some(Duration::from_secs(12)))?;
+    let stream = TcpStream::connect((format!("127.0.0.{}", usize::from(FIRST) + board), PORT))?;
     let length = body.len();
-    write!(
-        stream,
+    let request = format!(
         "{request} HTTP/1.1\r\nHost: any\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    );
+    round_trip(stream, &request, Duration::from_secs(12))
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Three boards on loopback with one service. The target is the board that runs the service.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use hedgerow::proto::ticket::Ticket;
-use hedgerow_testkit::{Board, form_mesh, until};
+use hedgerow_testkit::{Board, form_mesh, round_trip, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
@@ -116,10 +116,7 @@ pub(super) fn address(board: &Board, part: &str) -> String {
 
 /// `hedgerow kv` answers with 200 only while it has a lease.
 fn probe(service: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect(service)?;
-    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-    stream.write_all(b"GET /epoch HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let stream = TcpStream::connect(service)?;
+    let answer = round_trip(stream, "GET /epoch HTTP/1.0\r\n\r\n", Duration::from_secs(20))?;
     if answer.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(answer)) }
 }

@@ -1,7 +1,6 @@
 //! `demo --stay`, as a person uses it.
 
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -9,8 +8,8 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use hedgerow_testkit::{
-    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, process_ids, temp_dir, until,
-    until_some,
+    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, process_ids, status_and_body,
+    temp_dir, until, until_some,
 };
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
@@ -208,16 +207,12 @@ fn processes_in(folder: &std::path::Path) -> Vec<u32> {
 /// The body of a successful answer.
 fn http(url: &str, request: &str, token: &str, body: &str) -> Option<String> {
     let host = url.strip_prefix("http://").unwrap();
-    let mut stream = TcpStream::connect(host).ok()?;
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let stream = TcpStream::connect(host).ok()?;
     let request = format!(
         "{request} HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {token}\r\n\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    head.split(' ').nth(1)?.starts_with('2').then(|| body.to_owned())
+    let (status, body) = status_and_body(stream, &request, TIMEOUT)?;
+    (200..300).contains(&status).then_some(body)
 }
