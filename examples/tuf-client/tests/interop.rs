@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, thread};
 
+use hedgerow_testkit::write_file;
 use hedgerow_tuf::author::{Key, Repository, Signer as _};
 use hedgerow_tuf::{Files, Target, Trusted};
 use serde_json::{Value, json};
@@ -86,9 +87,7 @@ impl Site {
     /// The content of the target is its path.
     fn publish(&self, repository: &mut Repository, keys: &[Key], path: &str) {
         let target = Target::of(path.as_bytes(), custom()).unwrap();
-        let file = self.0.join(target.location(path));
-        fs::create_dir_all(file.parent().unwrap()).unwrap();
-        fs::write(file, path).unwrap();
+        write_file(&self.0.join(target.location(path)), path);
         repository.add(path, target).unwrap();
         assert_eq!(repository.sign(keys, now()).unwrap(), []);
         repository

@@ -5,6 +5,7 @@
 
 mod board;
 mod disk;
+mod files;
 mod guard;
 mod http;
 mod lan;
@@ -20,6 +21,7 @@ mod weak;
 
 pub use board::{Board, board_number, form_mesh, get, get_within, until_formed};
 pub use disk::SmallDisk;
+pub use files::{files_below, write_file};
 pub use guard::Guard;
 pub use http::{round_trip, status_and_body};
 pub use lan::Lan;

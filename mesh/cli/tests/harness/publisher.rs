@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until};
+use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until, write_file};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -33,8 +33,7 @@ impl Publisher {
 
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.dir.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, text).unwrap();
+        write_file(&path, text);
         path
     }
 

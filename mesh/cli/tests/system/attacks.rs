@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use data_encoding::HEXLOWER;
 use futures::future::join_all;
 use hedgerow::proto::ticket::Ticket;
-use hedgerow_testkit::{Board, TempDir, temp_dir, until, until_formed};
+use hedgerow_testkit::{Board, TempDir, temp_dir, until, until_formed, write_file};
 use hedgerow_tuf::author::{Key, Repository, Signer as _};
 use hedgerow_tuf::{Files, Target, canonical};
 use hedgerow_updates::message::{Head, Versions};
@@ -194,9 +194,7 @@ impl Fixture {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        let path = self.dir.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, bytes).unwrap();
+        write_file(&self.dir.path().join(name), bytes);
     }
 
     fn push(&self) {

@@ -1,13 +1,12 @@
 //! `backup` and `restore --from` with real boards, `kill -9` and a full disk.
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{
-    Board, Outcome, SmallDisk, TIMEOUT, TempDir, board_number, finish, finish_within, random_bytes,
-    temp_dir, until,
+    Board, Outcome, SmallDisk, TIMEOUT, TempDir, board_number, files_below, finish, finish_within,
+    random_bytes, temp_dir, until,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -61,11 +60,6 @@ impl UserFiles {
             .unwrap()
             .clone()
     }
-}
-
-fn files(folder: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
 }
 
 /// For each instance: its name, whether it is stopped, and a hash of its file `mark` on the active board.
@@ -162,7 +156,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     old.iter().for_each(|board| board.signal(Signal::KILL));
     old.iter_mut().for_each(|board| _ = board.wait_exit());
     drop(old);
-    for file in files(user_files.0.path())
+    for file in files_below(user_files.0.path())
         .iter()
         .filter(|it| !it.starts_with(user_files.path("usb")) && !it.ends_with("passphrase"))
     {
@@ -212,22 +206,22 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
     ask("backup USB").json();
 
     fs::write(&data, random_bytes(1, 48 << 20)).unwrap();
-    let packs = files(&usb.join("data")).len();
+    let packs = files_below(&usb.join("data")).len();
     let mut child =
         user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
-    while files(&usb.join("data")).len() == packs {
+    while files_below(&usb.join("data")).len() == packs {
         assert!(child.try_wait().unwrap().is_none(), "it has ended before the kill");
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    let marker = files(&usb.join("running")).pop_first().unwrap();
+    let marker = files_below(&usb.join("running")).pop_first().unwrap();
     fs::write(marker.with_extension("half.tmp"), "a part of a pack").unwrap();
     assert_eq!(ask("backup check USB").json()["backups"], 1);
     let next = ask("backup USB").json();
     assert!(next["written_bytes"].as_u64().unwrap() < 33 << 20, "it reuses a pack: {next}");
     assert_eq!(
-        (files(&usb.join("running")).len(), &next["pruned"]["postponed"]),
+        (files_below(&usb.join("running")).len(), &next["pruned"]["postponed"]),
         (0, &Value::Null)
     );
 
@@ -235,9 +229,9 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
     user_files.run(&board, "cache", "");
     fs::write(board.home.join("services/cache/state/data"), random_bytes(3, 4 << 20)).unwrap();
     fs::write(&data, random_bytes(2, 14 << 20)).unwrap();
-    let before = files(&usb.join("data"));
+    let before = files_below(&usb.join("data"));
     ask("backup USB --keep-last 1").failure(1, "disk-full");
-    assert_eq!(files(&usb.join("data")), before, "its remains are removed");
+    assert_eq!(files_below(&usb.join("data")), before, "its remains are removed");
     assert_eq!(ask("backup check USB").json()["backups"], 2);
     disk.fill();
     ask("backup USB").failure(1, "disk-full");
@@ -281,7 +275,7 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
     assert!(list("").failure(1, "passphrase").contains("first line of other is empty"));
     assert!(list("tulip and aster ").failure(1, "wrong-passphrase").contains("a space"));
 
-    let packs = files(&user_files.path("usb/data"));
+    let packs = files_below(&user_files.path("usb/data"));
     let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
     let (intact, name) = (fs::read(pack).unwrap(), pack.file_name().unwrap().to_str().unwrap());
     let mut flipped = intact.clone();
@@ -505,7 +499,7 @@ fn nothing_starts_on_the_data_that_a_restore_replaces() {
         ask("restore --from usb --yes");
         assert_eq!(next_starts(), "old on old\n");
         let mut aside =
-            [&founder, &guest].into_iter().flat_map(|it| files(&it.home.join("set-aside")));
+            [&founder, &guest].into_iter().flat_map(|it| files_below(&it.home.join("set-aside")));
         assert!(aside.any(|it| fs::read_to_string(it).is_ok_and(|it| it.trim() == version)));
     }
     ask("checkpoint db");

@@ -5,12 +5,11 @@ mod merging;
 mod networks;
 mod variables;
 
-use std::fs;
 use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, Files, Known, Options};
 use hedgerow_core::service::containers::Container;
-use hedgerow_testkit::{TempDir, temp_dir};
+use hedgerow_testkit::{TempDir, temp_dir, write_file};
 
 /// A folder with files.
 struct Folder {
@@ -23,9 +22,7 @@ impl Folder {
         let temp = temp_dir();
         let folder = temp.path().join(name);
         for (name, text) in files {
-            let path = folder.join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
+            write_file(&folder.join(name), text);
         }
         Self { path: folder, _temp: temp }
     }

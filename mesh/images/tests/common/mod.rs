@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use hedgerow_images::{Blobs, ImageError, Imported, Store};
-use hedgerow_testkit::until;
+use hedgerow_testkit::{until, write_file};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
@@ -146,9 +146,7 @@ impl MemoryBlobs {
 /// Writes files into a folder.
 pub fn write(folder: &Path, files: &[(String, Vec<u8>)]) {
     for (name, content) in files {
-        let path = folder.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, content).unwrap();
+        write_file(&folder.join(name), content);
     }
 }
 

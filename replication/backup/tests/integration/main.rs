@@ -2,14 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use hedgerow_backup::{Backup, Draft, Error, FaultKind, Keep, Repository, Service};
-use hedgerow_testkit::{TempDir, temp_dir};
+use hedgerow_testkit::{TempDir, files_below, temp_dir};
 
 const PASSPHRASE: &str = "tulip and aster";
 const CHUNK_BYTES: usize = 2048;
@@ -79,13 +78,8 @@ fn new() -> (TempDir, Repository) {
     (folder, repository)
 }
 
-fn files(folder: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
-}
-
 fn size(folder: &Path) -> u64 {
-    files(folder).iter().map(|it| it.metadata().unwrap().len()).sum()
+    files_below(folder).iter().map(|it| it.metadata().unwrap().len()).sum()
 }
 
 fn flip(file: &Path, at: impl Fn(usize) -> usize) {
@@ -111,7 +105,7 @@ fn the_committed_repository_of_format_1_is_read() {
         }
     }
     let copy = temp_dir();
-    for file in files(&path) {
+    for file in files_below(&path) {
         let to = copy.path().join(file.strip_prefix(&path).unwrap());
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::copy(file, to).unwrap();
@@ -146,7 +140,7 @@ fn a_second_backup_writes_only_the_changes_and_no_file_shows_anything() {
     assert!((0..2).all(|it| written[1][it] < written[0][it] / 20), "{written:?}");
     assert_intact(&repository, 2);
     let names = ["orchard", "harvest"].map(|it| it.as_bytes().to_vec());
-    for file in files(folder.path()) {
+    for file in files_below(folder.path()) {
         let bytes = [file.to_str().unwrap().as_bytes(), &fs::read(&file).unwrap()].concat();
         for secret in names.iter().chain([&hash(21)[..8].to_vec()]) {
             assert!(!bytes.windows(secret.len()).any(|it| it == secret), "{file:?}");
@@ -161,10 +155,10 @@ fn a_wrong_passphrase_differs_from_a_damaged_key_and_can_be_changed() {
     back_up(&repository, 0..3);
     repository.change_passphrase("new").unwrap();
     assert!(matches!(open(PASSPHRASE), Err(Error::WrongPassphrase(_))));
-    flip(files(&keys).first().unwrap(), |length| length - 9);
+    flip(files_below(&keys).first().unwrap(), |length| length - 9);
     back_up(&open("new").unwrap(), 0..3);
     assert_intact(&repository, 2);
-    files(&keys).iter().for_each(|file| flip(file, |length| length - 9));
+    files_below(&keys).iter().for_each(|file| flip(file, |length| length - 9));
     assert!(matches!(open("new"), Err(Error::NoKey(_))));
     fs::remove_dir_all(&keys).unwrap();
     assert!(matches!(Repository::create(folder.path(), "new"), Err(Error::NoKey(_))));
@@ -187,10 +181,10 @@ fn only_the_last_folder_is_created_and_two_that_create_it_share_one_key() {
 fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
     let (folder, repository) = new();
     let first = back_up(&repository, 0..10);
-    let of_first = files(folder.path());
+    let of_first = files_below(folder.path());
     let second = back_up(&repository, 5..15);
     let original: Vec<_> =
-        files(folder.path()).into_iter().map(|it| (fs::read(&it).unwrap(), it)).collect();
+        files_below(folder.path()).into_iter().map(|it| (fs::read(&it).unwrap(), it)).collect();
     assert_eq!(original.len(), 7, "two keys, two backups, two packs and the inventory");
     let offsets: [fn(usize) -> usize; 3] =
         [|length| length * 2 / 3, |length| length - 9, |length| length - 1];
@@ -214,7 +208,7 @@ fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
                 "{fault}"
             );
             assert!(fault.affected.iter().all(|it| it.services == ["orchard"]), "{fault}");
-            files(folder.path()).iter().for_each(|it| fs::remove_file(it).unwrap());
+            files_below(folder.path()).iter().for_each(|it| fs::remove_file(it).unwrap());
             original.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
         }
     }
@@ -225,7 +219,7 @@ fn a_later_backup_does_not_build_on_damaged_or_missing_data_and_heals_the_earlie
     let (folder, repository) = new();
     let first = back_up(&repository, 0..10);
     for fault in 0..3 {
-        let packs = files(&folder.path().join("data"));
+        let packs = files_below(&folder.path().join("data"));
         let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
         match fault {
             0 => flip(pack, |length| length / 2),
@@ -254,7 +248,7 @@ fn a_prune_frees_space_and_merges_small_packs() {
     assert_intact(&repository, 1);
     (901..917).for_each(|end| drop(back_up(&repository, 700..end)));
     repository.prune(Keep::default(), &[]).unwrap();
-    assert_eq!(files(&data).len(), 1);
+    assert_eq!(files_below(&data).len(), 1);
     assert_intact(&repository, 17);
 }
 
@@ -263,13 +257,13 @@ fn a_prune_keeps_the_last_good_copy_and_the_data_of_a_backup_that_it_cannot_read
     let (folder, repository) = new();
     let data = folder.path().join("data");
     let good = back_up(&repository, 0..10);
-    let of_good = files(&data);
+    let of_good = files_below(&data);
     let file = folder.path().join("backups").join(&good.id);
     flip(&file, |_| 0);
     assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
     flip(&file, |_| 0);
     back_up(&repository, 10..20);
-    files(&data).difference(&of_good).for_each(|pack| fs::remove_file(pack).unwrap());
+    files_below(&data).difference(&of_good).for_each(|pack| fs::remove_file(pack).unwrap());
     repository.prune(last(1), &[]).unwrap();
     assert!(is_restored(&repository, &good));
     assert!(file.exists());
@@ -279,7 +273,7 @@ fn a_prune_keeps_the_last_good_copy_and_the_data_of_a_backup_that_it_cannot_read
 fn old_backups_outlast_the_absence_of_a_pack_that_they_share() {
     let (folder, repository) = new();
     back_up(&repository, 0..10);
-    let pack = files(&folder.path().join("data")).pop_first().unwrap();
+    let pack = files_below(&folder.path().join("data")).pop_first().unwrap();
     back_up(&repository, 0..10);
     let bytes = fs::read(&pack).unwrap();
     fs::remove_file(&pack).unwrap();
@@ -309,9 +303,9 @@ fn a_prune_leaves_the_data_of_a_backup_whose_list_is_missing() {
     let (folder, repository) = new();
     let data = folder.path().join("data");
     let first = back_up(&repository, 0..10);
-    let of_first = files(&data);
+    let of_first = files_below(&data);
     let second = back_up(&repository, 0..11);
-    let pack = files(&data).difference(&of_first).next().unwrap().clone();
+    let pack = files_below(&data).difference(&of_first).next().unwrap().clone();
     let bytes = fs::read(&pack).unwrap();
     fs::remove_file(&pack).unwrap();
     repository.prune(Keep::default(), &[first.id]).unwrap();
@@ -340,7 +334,9 @@ fn a_backup_that_begins_at_the_worst_moment_of_a_prune_loses_nothing() {
         assert_intact(&repository, 2);
         assert_eq!(repository.prune(Keep::default(), &[]).unwrap().postponed, None);
         assert!(
-            files(folder.path()).iter().all(|it| it.extension().is_none_or(|it| it != "retired"))
+            files_below(folder.path())
+                .iter()
+                .all(|it| it.extension().is_none_or(|it| it != "retired"))
         );
         assert_intact(&repository, 2);
     }
@@ -355,7 +351,7 @@ fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
         .iter_mut()
         .for_each(|pack_set| (0..10).for_each(|it| pack_set.put_chunk(&chunk(it)).unwrap()));
     assert!(pack_sets.map(|it| it.finish().unwrap()).iter().all(|written| *written > 0));
-    let copies = files(&folder.path().join("data"));
+    let copies = files_below(&folder.path().join("data"));
     assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
     for draft in drafts {
         let services = vec![service(&draft, "orchard", 0..10).0];
@@ -377,7 +373,7 @@ fn a_prune_does_not_count_on_a_pack_that_another_prune_has_taken() {
         (0..10).for_each(|it| pack_set.put_chunk(&chunk(it)).unwrap());
         pack_set.finish().unwrap();
     }
-    let copies = files(&folder.path().join("data"));
+    let copies = files_below(&folder.path().join("data"));
     let services = vec![service(&draft, "orchard", 0..10).0];
     commit(draft, services).unwrap();
     let kept = copies.first().unwrap();
@@ -393,7 +389,7 @@ fn a_backup_that_another_computer_took_for_dead_fails() {
     back_up(&repository, 0..10);
     let draft = repository.begin().unwrap();
     let services = vec![service(&draft, "orchard", 10..20).0];
-    let marker = files(&folder.path().join("running")).pop_first().unwrap();
+    let marker = files_below(&folder.path().join("running")).pop_first().unwrap();
     let foreign = marker.with_extension("0".repeat(32));
     fs::rename(&marker, &foreign).unwrap();
     assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
@@ -423,7 +419,8 @@ fn a_hint_spares_the_other_packs_and_is_harmless_after_a_prune() {
     };
 
     // Each read of this pack fails.
-    let other = files(&folder.path().join("data")).first().unwrap().with_file_name("f".repeat(32));
+    let other =
+        files_below(&folder.path().join("data")).first().unwrap().with_file_name("f".repeat(32));
     std::os::unix::fs::symlink(&other, &other).unwrap();
     assert!((9..11).all(|it| read(it).unwrap() == chunk(it)));
     assert!(matches!(read(20), Err(Error::Io { .. })));

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use hedgerow_testkit::until;
+use hedgerow_testkit::{until, write_file};
 
 use super::shells::Shells;
 
@@ -61,9 +61,7 @@ impl Home {
     }
 
     fn edit(&self, name: &str, text: &str) {
-        let path = self.config.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
+        write_file(&self.config.join(name), text);
     }
 
     /// Returns the notes and warnings.
