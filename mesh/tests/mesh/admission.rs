@@ -10,17 +10,18 @@ use hedgerow::proto::wire::hello::Refusal;
 use hedgerow::proto::{id::MeshId, io::Command};
 
 use crate::host::{Host, Mesh, until, until_all_up};
+use crate::services::unix_now;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "exhaustive"]
 async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_expired() {
     let mesh = Mesh::new();
     let founder = mesh.found().await;
-    let expires = now() + 15;
+    let expires = unix_now() + 15;
     let mut guest = Host::new("guest");
     guest.start(Some(mesh.ticket(expires, &[&founder]).await)).await;
     until_all_up(&[&founder, &guest]).await;
-    until("the admission is kept", || async { now() > expires }).await;
+    until("the admission is kept", || async { unix_now() > expires }).await;
 
     guest.node.take().unwrap().shutdown().await.unwrap();
     guest.start(None).await;
@@ -36,7 +37,7 @@ async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_with_the_reason()
     let revocation = Revocation {
         mesh: MeshId::of_root(&mesh.root.public()),
         target: Revoked::Ticket(revoked.id()),
-        at: now(),
+        at: unix_now(),
     };
     let signed = Signed::seal(&revocation, &mesh.root).unwrap();
     founder.client().ask(Command::Revoke(signed)).await.unwrap();
@@ -74,7 +75,7 @@ async fn a_revoked_board_is_thrown_out_everywhere_and_stays_out() {
     let revocation = Revocation {
         mesh: MeshId::of_root(&mesh.root.public()),
         target: Revoked::Node(guest.id()),
-        at: now(),
+        at: unix_now(),
     };
     let signed = Signed::seal(&revocation, &mesh.root).unwrap();
     third.client().ask(Command::Revoke(signed)).await.unwrap();
@@ -110,12 +111,12 @@ async fn rejoin_with_new_ticket(is_off: bool) {
     until_all_up(&[&founder, &member]).await;
     founder.node.take().unwrap().shutdown().await.unwrap();
 
-    let leaked = mesh.ticket(now() + 1000, &[&member]).await;
+    let leaked = mesh.ticket(unix_now() + 1000, &[&member]).await;
     let revocation = Revocation {
         mesh: MeshId::of_root(&mesh.root.public()),
         target: Revoked::Ticket(leaked.id()),
         // The clocks of two boards may be a day apart.
-        at: now() - 2 * 86_400,
+        at: unix_now() - 2 * 86_400,
     };
     let mut guest = Host::new("guest");
     guest.start(Some(leaked)).await;
@@ -154,9 +155,4 @@ async fn a_board_never_changes_its_mesh_and_one_without_a_ticket_says_so() {
     let fresh = Host::new("fresh");
     let error = Node::start(fresh.settings(None)).await.unwrap_err();
     assert!(matches!(error, StartError::Recover(RecoverError::NoMesh)), "{error}");
-}
-
-fn now() -> u64 {
-    let now = std::time::SystemTime::now();
-    now.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs()
 }

@@ -46,6 +46,11 @@ impl Mesh {
             let addresses = List::capped(me.addresses.iter().map(|a| Text::capped(a)));
             bootstrap.push(Bootstrap { node: me.node, addresses });
         }
+        self.ticket_with(expires, bootstrap)
+    }
+
+    /// A ticket with these bootstrap peers, which need not be boards of this mesh.
+    pub(crate) fn ticket_with(&self, expires: u64, bootstrap: Vec<Bootstrap>) -> Ticket {
         let request = TicketRequest {
             mesh_name: Name::capped("test"),
             role: Role::Member,

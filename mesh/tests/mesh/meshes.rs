@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use hedgerow::proto::bounded::{Blob, List, Text};
 use hedgerow::proto::id::NodeId;
 use hedgerow::proto::io::{Command, Event};
-use hedgerow::proto::record::Name;
-use hedgerow::proto::ticket::{Bootstrap, Role, Ticket, TicketRequest};
+use hedgerow::proto::ticket::Bootstrap;
 use hedgerow::proto::wire::hello::Refusal;
 
 use crate::host::{Host, Mesh, until, until_all_up};
@@ -22,16 +21,8 @@ async fn contact(node: &Host, at: &Host) -> Bootstrap {
 
 /// Starts a board whose ticket names these bootstrap peers.
 async fn join(mesh: &Mesh, name: &str, peers: Vec<Bootstrap>) -> Host {
-    let request = TicketRequest {
-        mesh_name: Name::capped("test"),
-        role: Role::Member,
-        issued: 1_700_000_000,
-        expires: 0,
-        bootstrap: List::capped(peers),
-    };
-    let ticket = Ticket::issue(&mesh.root, request, hedgerow::net::random_seed()).unwrap();
     let mut host = Host::new(name);
-    host.start(Some(ticket)).await;
+    host.start(Some(mesh.ticket_with(0, peers))).await;
     host
 }
 

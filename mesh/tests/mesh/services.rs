@@ -37,7 +37,7 @@ pub(crate) fn spec(name: &str, script: &str) -> Action {
 
 const SLEEPS: &str = "echo $$ >> state/starts; while :; do sleep 0.1; done";
 
-fn unix_now() -> u64 {
+pub(crate) fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 

@@ -17,19 +17,6 @@ fn raw(handle: &Handle) -> UnixStream {
     stream
 }
 
-fn send_json(stream: &mut UnixStream, json: &str) {
-    stream.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
-    stream.write_all(json.as_bytes()).unwrap();
-}
-
-fn receive(stream: &mut UnixStream) -> String {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length).unwrap();
-    let mut body = vec![0; u32::from_le_bytes(length) as usize];
-    stream.read_exact(&mut body).unwrap();
-    String::from_utf8(body).unwrap()
-}
-
 fn hung_up(stream: &mut UnixStream) -> bool {
     // An error means that the shim closed the connection without reading everything.
     matches!(stream.read(&mut [0; 1]), Ok(0) | Err(_))
@@ -41,36 +28,33 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
     let mut handle = board.start("exec sleep 1000");
 
     let mut no_hello = raw(&handle);
-    send_json(&mut no_hello, r#"{"id":4,"request":{"do":"kill"}}"#);
+    send_json(&no_hello, r#"{"id":4,"request":{"do":"kill"}}"#);
     assert_eq!(
-        receive(&mut no_hello),
+        receive(&no_hello),
         r#"{"reply":{"id":4,"reply":{"is":"refused","why":"hello_first"}}}"#
     );
     assert!(hung_up(&mut no_hello));
 
     let mut too_old = raw(&handle);
-    send_json(&mut too_old, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
-    assert!(receive(&mut too_old).contains(r#""why":"version","oldest":1,"newest":1"#));
+    send_json(&too_old, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
+    assert!(receive(&too_old).contains(r#""why":"version","oldest":1,"newest":1"#));
     assert!(hung_up(&mut too_old));
 
     let mut oversize = raw(&handle);
     oversize.write_all(&u32::MAX.to_le_bytes()).unwrap();
-    assert!(receive(&mut oversize).contains("malformed"));
+    assert!(receive(&oversize).contains("malformed"));
     assert!(hung_up(&mut oversize));
 
-    let mut newer = raw(&handle);
-    send_json(&mut newer, r#"{"id":1,"request":{"do":"hello","version":9}}"#);
-    assert_eq!(receive(&mut newer), r#"{"reply":{"id":1,"reply":{"is":"welcome","version":1}}}"#);
-    send_json(&mut newer, r#"{"id":2,"request":{"do":"levitate"}}"#);
+    let newer = raw(&handle);
+    send_json(&newer, r#"{"id":1,"request":{"do":"hello","version":9}}"#);
+    assert_eq!(receive(&newer), r#"{"reply":{"id":1,"reply":{"is":"welcome","version":1}}}"#);
+    send_json(&newer, r#"{"id":2,"request":{"do":"levitate"}}"#);
     assert!(
-        receive(&mut newer)
+        receive(&newer)
             .starts_with(r#"{"reply":{"id":2,"reply":{"is":"refused","why":"malformed""#)
     );
-    send_json(&mut newer, r#"{"id":3,"request":{"do":"status"}}"#);
-    assert!(
-        receive(&mut newer).contains(r#""phase":"running""#),
-        "the shim still answers this agent"
-    );
+    send_json(&newer, r#"{"id":3,"request":{"do":"status"}}"#);
+    assert!(receive(&newer).contains(r#""phase":"running""#), "the shim still answers this agent");
 
     assert!(handle.status().is_ok());
 }

@@ -1,7 +1,6 @@
 //! A service never runs without a lease, and its end is reported correctly.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
@@ -91,19 +90,6 @@ fn held_init(board: &Board) -> (Child, UnixStream) {
     send_json(&ours, r#"{"Prepare":null}"#);
     assert!(receive(&ours).starts_with("{\"Held\""));
     (init, ours)
-}
-
-fn send_json(mut socket: &UnixStream, json: &str) {
-    socket.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
-    socket.write_all(json.as_bytes()).unwrap();
-}
-
-fn receive(mut socket: &UnixStream) -> String {
-    let mut length = [0; 4];
-    socket.read_exact(&mut length).unwrap();
-    let mut body = vec![0; u32::from_le_bytes(length) as usize];
-    socket.read_exact(&mut body).unwrap();
-    String::from_utf8(body).unwrap()
 }
 
 fn release(board: &Board, run_until_ns: u64) -> String {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -161,6 +162,21 @@ impl Drop for Board {
         }
         let _ = fs::remove_dir_all(&self.folder);
     }
+}
+
+/// Sends one message with its length before it.
+pub(crate) fn send_json(mut socket: &UnixStream, json: &str) {
+    socket.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
+    socket.write_all(json.as_bytes()).unwrap();
+}
+
+/// Receives one message with its length before it.
+pub(crate) fn receive(mut socket: &UnixStream) -> String {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length).unwrap();
+    let mut body = vec![0; u32::from_le_bytes(length) as usize];
+    socket.read_exact(&mut body).unwrap();
+    String::from_utf8(body).unwrap()
 }
 
 /// The path of the shim executable.

@@ -1,6 +1,5 @@
 //! Clients of a service that know only one board, or have a board of their own.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use hedgerow::Mesh;
 use hedgerow::mesh::{
     Active, BoxFuture, Checkpoint, Class, Fault, Hosted, LeasePreset, MeshError, Restored,
 };
+use hedgerow_testkit::temp_dir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::timeout;
@@ -50,14 +50,6 @@ impl Hosted for Echo {
     }
 }
 
-struct Folder(PathBuf);
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 /// Sends datagrams to a board until one comes back.
 async fn until_echo(board: usize) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -73,14 +65,12 @@ async fn until_echo(board: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn datagrams_and_connections_follow_the_service() {
-    let folder =
-        hedgerow_testkit::temp_root().join(format!("hedgerow-publish-{}", std::process::id()));
-    let folder = Folder(folder);
+    let folder = temp_dir();
     let mut boards: Vec<Mesh> = Vec::new();
     for number in 0..3 {
         let board = Mesh::builder()
             .name(&format!("board-{number}"))
-            .data_dir(folder.0.join(number.to_string()))
+            .data_dir(folder.path().join(number.to_string()))
             .class(Class::Hi)
             .leases(LeasePreset::Sd)
             .danger_keep_program_past_lease()
