@@ -105,6 +105,13 @@ impl MemoryDir {
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
+
+    /// Creates a folder in this one, and returns its path.
+    pub(crate) fn new_folder(&self, name: &str) -> PathBuf {
+        let folder = self.join(name);
+        std::fs::create_dir(&folder).unwrap();
+        folder
+    }
 }
 
 impl Drop for MemoryDir {

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::manifest::Manifest;
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
 use hedgerow_testkit::{Rng, Running, random_bytes};
 use memmap2::MmapMut;
@@ -186,7 +187,8 @@ pub(crate) fn full_capture(root: &Path, seq: u64) -> SealedManifest {
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
 }
 
-pub(crate) fn assert_same(found: &SealedManifest, expected: &SealedManifest, label: &str) {
+#[track_caller]
+pub(crate) fn assert_same(found: &Manifest, expected: &Manifest, label: &str) {
     for (found, expected) in found.entries.iter().zip(&expected.entries) {
         assert_eq!(found, expected, "{label}");
     }

@@ -15,15 +15,11 @@ use hedgerow_replication::{CaptureOptions, Captured, Layer, SealedManifest, capt
 use hedgerow_testkit::{random_bytes, rounds, skip};
 use proptest::prelude::*;
 
+use crate::common::writes::now_ns;
 use crate::common::{CHUNK, MemoryDir, SHOP, ckpt, encode, open, path, receive};
 
 /// One day. The tests add it to the clock, so that a capture trusts the timestamps of all files.
 const LATER_NS: i64 = 86_400_000_000_000;
-
-fn now_ns() -> i64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    i64::try_from(now.as_nanos()).unwrap()
-}
 
 fn options(seq: u64, previous: Option<&Captured>) -> CaptureOptions<'_> {
     let now_ns = now_ns() + LATER_NS;
@@ -129,8 +125,7 @@ fn a_tree_with_everything_in_it_comes_back() {
 #[test]
 fn sockets_and_fifos_are_skipped_and_listed() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     let _socket = std::os::unix::net::UnixListener::bind(live.join("socket")).unwrap();
     let made = std::process::Command::new("mkfifo").arg(live.join("fifo")).status().unwrap();
     assert!(made.success());
@@ -143,8 +138,7 @@ fn sockets_and_fifos_are_skipped_and_listed() {
 #[test]
 fn a_whiteout_is_part_of_a_state() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     let kind = rustix::fs::FileType::CharacterDevice;
     let entry_path = live.join("gone");
     if rustix::fs::mknodat(rustix::fs::CWD, &entry_path, kind, rustix::fs::Mode::empty(), 0)
@@ -165,8 +159,7 @@ fn a_whiteout_is_part_of_a_state() {
 #[test]
 fn unchanged_files_are_not_read_again() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     fs::write(live.join("big"), random_bytes(1, 40 * CHUNK)).unwrap();
     fs::write(live.join("small"), b"1").unwrap();
     let mut chunks = MemChunks::default();
@@ -181,8 +174,7 @@ fn unchanged_files_are_not_read_again() {
 #[test]
 fn a_file_touched_around_the_last_capture_is_read_again() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     fs::write(live.join("file"), b"racy").unwrap();
     let mut chunks = MemChunks::default();
     let touched = fs::metadata(live.join("file")).unwrap();
@@ -198,8 +190,7 @@ fn a_file_touched_around_the_last_capture_is_read_again() {
 #[test]
 fn a_change_that_hides_behind_its_old_mtime_is_seen() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     let file = live.join("file");
     fs::write(&file, b"old!").unwrap();
     set_mtime(&file, 1_000_000_000, 0);
@@ -215,8 +206,7 @@ fn a_change_that_hides_behind_its_old_mtime_is_seen() {
 #[test]
 fn a_full_capture_reads_everything() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     fs::write(live.join("file"), random_bytes(1, 5 * CHUNK)).unwrap();
     let mut chunks = MemChunks::default();
     let first = take(&live, 1, None, &mut chunks);
@@ -229,8 +219,7 @@ fn a_full_capture_reads_everything() {
 #[test]
 fn a_chunk_the_sink_has_lost_is_read_again() {
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     fs::write(live.join("file"), random_bytes(1, 5 * CHUNK)).unwrap();
     let first = take(&live, 1, None, &mut MemChunks::default());
     let second = take(&live, 2, Some(&first), &mut MemChunks::default());
@@ -258,8 +247,7 @@ fn a_file_that_changes_while_it_is_read_is_reported() {
         }
     }
     let scratch = MemoryDir::new();
-    let live = scratch.join("live");
-    fs::create_dir(&live).unwrap();
+    let live = scratch.new_folder("live");
     fs::write(live.join("log"), random_bytes(1, 100)).unwrap();
     for (writes, unsettled) in [(2, 0), (u32::MAX, 1)] {
         let file = File::options().write(true).open(live.join("log")).unwrap();
@@ -390,8 +378,7 @@ proptest! {
         second in proptest::collection::vec(change(), 0..10),
     ) {
         let scratch = MemoryDir::new();
-        let live = scratch.join("live");
-        fs::create_dir(&live).unwrap();
+        let live = scratch.new_folder("live");
         let mut chunks = MemChunks::default();
         first.iter().for_each(|change| apply(&live, change));
         // With the real time, a capture must notice even a change directly after the previous capture.

@@ -11,10 +11,10 @@ use std::path::Path;
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::log::{Change, Inbox, Position, read};
-use hedgerow_replication::manifest::Manifest;
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
 
 use crate::common::ckpt;
+use crate::common::writes::assert_same;
 
 fn start(seq: u64) -> Position {
     Position::of(ckpt(seq))
@@ -52,15 +52,6 @@ fn full_capture(root: &Path) -> SealedManifest {
         full: true,
     };
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
-}
-
-#[track_caller]
-fn assert_same(found: &Manifest, expected: &Manifest, label: &str) {
-    assert_eq!(found.root, expected.root, "{label}");
-    for (found, expected) in found.entries.iter().zip(&expected.entries) {
-        assert_eq!(found, expected, "{label}");
-    }
-    assert_eq!(found.entries.len(), expected.entries.len(), "{label}");
 }
 
 /// A record as the documentation describes it.

@@ -51,7 +51,7 @@ fn read(name: &str, text: &str) -> Result<Compose, String> {
     Folder::new(name, &[("compose.yaml", text)]).read("")
 }
 
-fn container<'a>(compose: &'a Compose, name: &str) -> &'a Container {
+pub(crate) fn container<'a>(compose: &'a Compose, name: &str) -> &'a Container {
     compose.containers.containers.iter().find(|it| it.name == name).unwrap()
 }
 

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Compose, Options, Port};
 use hedgerow_core::service::containers::{Container, RestartContainer, Source, Until};
 
+use crate::projects::container;
+
 fn folder(stack: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stacks").join(stack)
 }
@@ -12,10 +14,6 @@ fn folder(stack: &str) -> PathBuf {
 fn read(stack: &str) -> Compose {
     let path = folder(stack).join("compose.yaml");
     hedgerow_compose::read(&path, &|_| None, &Options::default()).unwrap()
-}
-
-fn container<'a>(compose: &'a Compose, name: &str) -> &'a Container {
-    compose.containers.containers.iter().find(|it| it.name == name).unwrap()
 }
 
 fn source<'a>(container: &'a Container, target: &str) -> &'a Source {
