@@ -170,11 +170,16 @@ pub(crate) fn pending_ticket(home: &Home) -> Outcome<Option<Ticket>> {
 /// # Errors
 /// The file exists but cannot be removed.
 pub(crate) fn drop_ticket(home: &Home) -> Outcome {
-    let path = ticket_path(home);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(fault("remove", &path, &error))
-        }
+    remove_file(&ticket_path(home))
+}
+
+/// Removes a file, if it exists.
+///
+/// # Errors
+/// The file exists but cannot be removed.
+pub(crate) fn remove_file(path: &Path) -> Outcome {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault("remove", path, &error)),
         _ => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! `hedgerow mesh`: lists, chooses and removes the meshes of a client. No board is asked.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use hedgerow::client::{Profile, RootKey};
 use hedgerow::net::{Home, KeyFile, write_durably};
@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome, fault};
+use crate::base::folder::remove_file;
 use crate::base::meshes::{FOLDER, is_own};
 use crate::base::output::Done;
 use crate::base::text::{self, Table};
@@ -163,12 +164,5 @@ fn refuse_federation(context: &Context, folder: &Path) -> Outcome {
     match context.meshes.federation().is_some_and(|it| it == folder) {
         true => Err(Failure::new(Exit::Usage, "usage", message)),
         false => Ok(()),
-    }
-}
-
-fn remove_file(path: &Path) -> Outcome {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault("remove", path, &error)),
-        _ => Ok(()),
     }
 }

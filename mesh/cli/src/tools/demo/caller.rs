@@ -149,26 +149,12 @@ impl Caller {
 
     /// Waits for the first acknowledged write under a later epoch than `epoch`.
     pub(super) async fn answered_after(&self, epoch: u64, timeout: Duration) -> Option<Ack> {
-        let begun = Instant::now();
-        loop {
-            let first = self.ledger.first_after(epoch);
-            if first.is_some() || begun.elapsed() > timeout {
-                return first;
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        poll_within(timeout, || self.ledger.first_after(epoch)).await
     }
 
     /// Waits for the first answer under a later epoch than `epoch`; Unix microseconds.
     pub(super) async fn read_after(&self, epoch: u64, timeout: Duration) -> Option<u64> {
-        let begun = Instant::now();
-        loop {
-            let first = self.ledger.first_read_after(epoch);
-            if first.is_some() || begun.elapsed() > timeout {
-                return first;
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        poll_within(timeout, || self.ledger.first_read_after(epoch)).await
     }
 
     /// Reads these writes back.
@@ -324,4 +310,16 @@ fn value_of(number: usize, count: u64) -> Bytes {
 
 fn ledger_error(error: &std::io::Error) -> Failure {
     Failure::failed(format!("the demo cannot record its writes: {error}"))
+}
+
+/// Polls until `find` returns a value. None if the timeout passes first.
+async fn poll_within<T>(timeout: Duration, find: impl Fn() -> Option<T>) -> Option<T> {
+    let begun = Instant::now();
+    loop {
+        let found = find();
+        if found.is_some() || begun.elapsed() > timeout {
+            return found;
+        }
+        sleep(RETRY_DELAY).await;
+    }
 }
