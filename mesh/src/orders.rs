@@ -70,8 +70,14 @@ mod undo;
 
 use std::time::Duration;
 
+pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_copies::damage::Scrubbed;
+pub use hedgerow_core::service::order::Pace;
+pub use hedgerow_core::service::routing::{Policy, Steering};
+pub use hedgerow_images::Registries;
 
+#[doc(hidden)]
+pub use self::InitialState as GivenState;
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
 pub use self::board::{Answer, Board};
 pub use self::choices::Choices;
@@ -103,7 +109,6 @@ pub use crate::board::operator::Operator;
 pub use crate::board::statements::Statement;
 pub use crate::board::tickets::TicketEntry;
 pub use crate::remote::confirm::Confirmed;
-use crate::remote::{Asker, Channel};
 pub use crate::runtime::data::Leftover;
 
 /// The polling interval for the state of an instance.

@@ -28,7 +28,6 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::disk::Disk;
-#[cfg(feature = "net")]
 use self::mounts::Mount;
 use super::facts::bytes_in;
 

@@ -295,8 +295,8 @@ pub(super) async fn keep_count(
     spec: &mut ServiceSpec,
 ) -> Result<()> {
     let views = session.instances_of(&spec.name).await?;
-    // `scale` leaves the shards that it takes away as stopped instances.
 
+    // `scale` leaves the shards that it takes away as stopped instances.
     let shards = history.shards().unwrap_or(u16::MAX);
     let counted = views.iter().filter(|it| {
         it.service_state() != ServiceState::Removing && !(it.ordinal >= shards && is_stopped(it))

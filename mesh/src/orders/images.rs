@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use hedgerow_compose::not_pasted;
+use hedgerow_copies::folder::last_images::Digests;
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
 use hedgerow_core::service::spec::ServiceSpec;

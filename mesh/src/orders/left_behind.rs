@@ -332,7 +332,7 @@ impl Checked<'_> {
             if started.is_err() {
                 // Only its own file can start the former service: no board reveals the complete order.
                 session.note(&format!(
-"{former} is stopped, and still has its data. The next `run` of {name} that succeeds removes it. \
+                    "{former} is stopped, and still has its data. The next `run` of {name} that succeeds removes it. \
                      To go back instead, give `{program} rm {name}` if `ps` lists it, write `name: {former}` in the former \
                      file, and give that file to `{program} run`."
                 ));

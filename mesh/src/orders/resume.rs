@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use hedgerow_copies::aside::Origin;
-use hedgerow_copies::removed::{Origin, Removed};
+use hedgerow_copies::removed::Removed;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::interface::views::{BoardState, ServiceState};

@@ -1,6 +1,6 @@
 //! What all parts of an order share: the way to the mesh, the way to the user, and the records in the data folder.
 //!
-//! A session holds nothing about a single order, and knows none of the parts that borrow it.
+//! Apart from the preview of a dry run, a session holds nothing about a single order. It knows none of the parts that borrow it.
 
 use std::fs;
 use std::path::PathBuf;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hedgerow_copies::kept::undo_list::{UndoState, days_of};
-use hedgerow_copies::undo::{UndoState, days_of};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;

@@ -1,7 +1,6 @@
 //! Asks a board for a [scrub](hedgerow_copies::storage::scrub).
 
 use hedgerow_copies::damage::{Message, Scrubbed};
-use hedgerow_copies::scrub::{Message, Scrubbed};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::Verb;

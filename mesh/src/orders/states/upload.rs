@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hedgerow_copies::store_worker::to_checkpoint_id;
+use hedgerow_copies::state::to_checkpoint_id;
 use hedgerow_copies::uploads::with_upload_id;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::service::spec::ServiceSpec;

@@ -50,7 +50,8 @@ impl Draft {
 
     /// Applies the change whose record begins at `at`.
     pub(super) fn apply(&mut self, at: Position, change: Change<'_>) -> Result<()> {
-        // Only a write can leave its size and time outside of `state`. The other changes read or edit those rows.
+        // Writes and holes leave the size and time of their file outside of `state`. Each change but a write or a touch
+        // needs those rows up to date.
         if !matches!(change, Change::Write { .. } | Change::Touch { .. }) {
             self.close_files()?;
         }

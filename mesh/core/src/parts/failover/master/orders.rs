@@ -511,7 +511,7 @@ impl Failover {
         signed: &SignedOrder,
     ) {
         if is_forwarded(&order.action) {
-            // The table names each order that was carried out, so a repeated one is only answered.
+            // An order that the table still names was carried out already, so it is only answered.
             if ctx.table().is_some_and(|table| table.orders.contains(&order_id(&order))) {
                 return send_answer(ctx, requester, Ok(()));
             }
