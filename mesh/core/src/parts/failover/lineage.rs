@@ -8,6 +8,7 @@ use core::time::Duration;
 use super::Failover;
 use super::active::Assignment;
 use super::active::proof::Proof;
+use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::lineage::{Position, Preserve};
 use crate::parts::call_context::CallContext;
@@ -175,8 +176,15 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
     // Data that a new fork has left out is set aside before it is replaced (rule `newer-copy-is-kept`).
     let mut unknown = theirs.forks.iter().filter(|fork| !lineage.note.forks.contains(fork));
     let left_out = unknown.find_map(|fork| lineage.left_out_by(fork, &own));
-    lineage.note.forks = theirs.forks.clone();
     lineage.note.preserve = lineage.note.preserve.or(left_out.map(|(what, _)| what));
+
+    // The active does not know the fork of a takeover that this board has asked for.
+    let is_pending = |fork: &&Fork| match fork {
+        Fork::Resumed { by, floor, .. } => *by == me && floor.epoch > row.epoch,
+        Fork::TakenOver { .. } => false,
+    };
+    let pending = lineage.note.forks.iter().filter(is_pending);
+    lineage.note.forks = List::capped(pending.chain(theirs.forks.iter()).copied());
 
     // Only the first extent of a process is exact. Later, receipts leave before the node learns of them.
     let is_first = !core::mem::replace(&mut lineage.is_checked, true);

@@ -423,7 +423,18 @@ fn a_board_with_strict_fsyncs_keeps_its_copy_if_an_unready_standby_replaces_a_lo
         bench.learn_table(100, vec![Row { lost: true, ready: true, revision, ..row }]);
         assert!(claims(&mut bench, 10_000, Claimed::Take { from: state(3, 1) }));
 
-        let filled = crate::state::lineage::Lineage::default();
+        // The lost active is still up, and knows no fork.
+        let (active, filled) = (bench.one, crate::state::lineage::Lineage::default());
+        let answer = crate::wire::direct::Comparison {
+            instance: kv(),
+            extent: filled.extent(state(3, 2)),
+            confirmed: Default::default(),
+            forks: Default::default(),
+            is_outdated: false,
+            is_answer: true,
+        };
+        bench.act(10_100, |failover, ctx, _| failover.on_comparison(ctx, active, &answer));
+
         let newer = filled.extent(state(3, 2));
         let forks = &bench.test_board.holdings.lineages[&kv()].note.forks;
         let kept = forks.iter().find_map(|fork| filled.left_out_by(fork, &newer));
