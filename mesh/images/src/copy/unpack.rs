@@ -1,8 +1,9 @@
 //! The receiving end of `cp`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -18,8 +19,8 @@ use crate::unpack::timestamps;
 
 /// The most SQLite files, sidecars and `PG_VERSION` files in one copy.
 const DATABASE_FILES_MAX: usize = 1 << 16;
-/// How many files that look like encrypted databases may come between such a database and its sidecars.
-const MAYBE_ENCRYPTED_MAX: usize = 4096;
+/// The most files that look like encrypted databases and are remembered. Beyond that, only a header tells a database.
+const MAYBE_ENCRYPTED_MAX: usize = 1 << 20;
 
 /// What a stream holds.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +92,7 @@ pub fn unpack_into_data(
         image_device,
         is_stopped,
         database_files: BTreeSet::new(),
-        maybe_encrypted: VecDeque::new(),
+        maybe_encrypted: BTreeSet::new(),
         staged: BTreeSet::new(),
         waiting_sidecars: BTreeMap::new(),
         open: Vec::new(),
@@ -170,6 +171,10 @@ fn temporary_name() -> OsString {
     format!(".hedgerow-cp-{random}").into()
 }
 
+fn hash_of(path: &Path) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(path)
+}
+
 fn device_of(folder: &Folder) -> Option<u64> {
     rustix::fs::fstat(folder).ok().map(|status| status.st_dev)
 }
@@ -189,8 +194,8 @@ struct Unpacker {
     is_stopped: bool,
     /// The SQLite files, sidecars and `PG_VERSION` files that this copy has written. They are no signs of an old database.
     database_files: BTreeSet<PathBuf>,
-    /// The last files of this copy that look like encrypted databases. Any number of other files may look so, too.
-    maybe_encrypted: VecDeque<PathBuf>,
+    /// The files of this copy that look like encrypted databases, by the hash of their path. Many other files look so, too.
+    maybe_encrypted: BTreeSet<u64>,
     /// The data folders of PostgreSQL for which this copy collects files.
     staged: BTreeSet<PathBuf>,
     /// The sidecars whose database has not arrived yet, and their temporary paths.
@@ -353,12 +358,17 @@ impl Unpacker {
         database::of_sidecar(path).is_some_and(|database| {
             !self.database_files.contains(database)
                 && self.may_be_sqlite(database)
-                && !self.maybe_encrypted.iter().any(|written| written == database)
+                && !self.maybe_encrypted.contains(&hash_of(database))
         })
     }
 
     fn may_be_sqlite(&self, path: &Path) -> bool {
-        self.folder.file(path).is_ok_and(|file| database::may_be_sqlite(path, file))
+        let Ok(file) = self.folder.file(path) else { return false };
+        if self.maybe_encrypted.len() < MAYBE_ENCRYPTED_MAX {
+            database::may_be_sqlite(path, file)
+        } else {
+            database::is_sqlite(file)
+        }
     }
 
     /// Stores a sidecar under a temporary name until its database arrives. It would corrupt the old database.
@@ -407,8 +417,7 @@ impl Unpacker {
         if is_sign {
             self.database_files.insert(path.to_owned());
         } else if may_be_sqlite {
-            self.maybe_encrypted.push_front(path.to_owned());
-            self.maybe_encrypted.truncate(MAYBE_ENCRYPTED_MAX);
+            self.maybe_encrypted.insert(hash_of(path));
         }
         self.check_database_files()
     }

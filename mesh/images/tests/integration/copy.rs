@@ -247,6 +247,27 @@ fn a_wal_in_a_folder_enters_a_service_only_with_its_encrypted_database() {
     check_wal_needs_its_database(&"o".repeat(4096), &"n".repeat(4096));
 }
 
+#[test]
+fn many_files_of_whole_pages_do_not_separate_an_encrypted_database_from_its_wal() {
+    let fixture = Fixture::new();
+    let frames = (0..5000).map(|number| format!("{number}.raw"));
+    let mut stream = tar::Builder::new(Vec::new());
+    for name in ["app.db".to_owned()].into_iter().chain(frames).chain(["app.db-wal".to_owned()]) {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(512);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        stream.append_data(&mut header, name, &[7; 512][..]).unwrap();
+    }
+
+    let (stream, saved) =
+        (stream.into_inner().unwrap(), File::create_new(fixture.path("saved")).ok());
+    let shape = (Shape::Archive, false);
+    unpack_into_data(&fixture.root, "/dest", shape, &stream[..], saved, (true, true)).unwrap();
+    assert!(fixture.path("dest/app.db-wal").exists());
+}
+
 fn check_wal_needs_its_database(old: &str, new: &str) {
     let fixture = Fixture::new();
     let read = |name| fs::read_to_string(fixture.path("dest").join(name)).unwrap();
