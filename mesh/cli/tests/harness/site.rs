@@ -52,7 +52,7 @@ impl Site {
         program: Option<std::ffi::OsString>,
     ) {
         let logins = format!("DOCKER_CONFIG={}", self.dir.path().display());
-        let wrapper = ["env", "HEDGEROW_LOG=info,hedgerow::net::copies::capture=debug", &logins];
+        let wrapper = ["env", "HEDGEROW_LOG=info,hedgerow_copies::storage::capture=debug", &logins];
         let program = program.unwrap_or(HEDGEROW.into());
         self.boards = self.lan.mesh_through(program, preset, &wrapper, &["--listen", listen]);
     }
