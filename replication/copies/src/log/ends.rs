@@ -15,18 +15,43 @@ use crate::worker::StoreWorker;
 /// The file with the last position of a file server whose segments are removed.
 const END: &str = "end";
 
+/// Reads the ends of the logs that an earlier agent has left.
+pub fn log_ends(worker: &mut StoreWorker) -> Vec<LineageReport> {
+    let newest = worker.storage.stored_states().unwrap_or_default().pop();
+    let (folder, instance) = (worker.site.log_folder(), &worker.site.instance);
+    let received = newest.map(|id| folder.received_after(ckpt(id)));
+
+    let closed = fs::read(folder.path().join(END)).ok();
+    let closed = closed.and_then(|json| serde_json::from_slice::<Position>(&json).ok());
+    let open = log::segments(&folder.segments()).unwrap_or_default().pop();
+    // A record is in its segment before it is sent, but segments are never synced.
+    let written = match EpochMarker::read(&worker.site.service) {
+        Ok(Some(mark)) if !mark.lost_power() => LineageReport::WrittenExactly,
+        _ => LineageReport::Written,
+    };
+
+    let reports = [
+        folder.last_off().map(|epoch| LineageReport::RanWithoutLog(instance.clone(), epoch)),
+        received.map(|end| LineageReport::Received(instance.clone(), for_node(end))),
+        closed.map(|end| LineageReport::Written(instance.clone(), for_node(end))),
+        open.map(|(state, offset)| written(instance.clone(), for_node(Position { state, offset }))),
+    ];
+    reports.into_iter().flatten().collect()
+}
+
 impl LogFolder {
     /// Removes the segments of a file server that has ended at `end`, and keeps that position. Blocks.
     pub(super) fn close_at(&self, end: Position) {
         // Without the position, the standby continues after a restart. The next server removes leftover segments.
         let _ = serde_json::to_vec(&end).map(|json| fs::write(self.path().join(END), json));
-        let _ =
-            log::remove_before(&self.segments(), CkptId { seq: end.state.seq + 1, ..end.state });
+        let next = CkptId { seq: end.state.seq + 1, ..end.state };
+        let _ = log::remove_before(&self.segments(), next);
     }
 
     /// The end of the received log after the state `id`.
     fn received_after(&self, id: CkptId) -> Position {
-        let (inbox, mut end) = (self.inbox(), Position::of(id));
+        let inbox = self.inbox();
+        let mut end = Position::of(id);
         let limit = Position::of(CkptId { seq: u64::MAX, ..id });
         while let Ok(Some((_, next))) = log::read(&inbox, end, limit, BATCH_BYTES)
             && next > end
@@ -44,26 +69,4 @@ pub(super) fn for_node(position: Position) -> lineage::Position {
 pub(super) fn for_log(position: lineage::Position) -> Position {
     let (state, offset) = position.parts();
     Position { state: ckpt(state), offset }
-}
-
-/// Reads the ends of the logs that an earlier agent has left.
-pub fn log_ends(worker: &mut StoreWorker) -> Vec<LineageReport> {
-    let newest = worker.storage.stored_states().unwrap_or_default().pop();
-    let (folder, instance) = (worker.site.log_folder(), &worker.site.instance);
-    let received = newest.map(|id| folder.received_after(ckpt(id)));
-    let closed = fs::read(folder.path().join(END)).ok();
-    let closed = closed.and_then(|json| serde_json::from_slice::<Position>(&json).ok());
-    let open = log::segments(&folder.segments()).unwrap_or_default().pop();
-    // A record is in its segment before it is sent, but segments are never synced.
-    let written = match EpochMarker::read(&worker.site.service) {
-        Ok(Some(mark)) if !mark.lost_power() => LineageReport::WrittenExactly,
-        _ => LineageReport::Written,
-    };
-    let reports = [
-        folder.last_off().map(|epoch| LineageReport::RanWithoutLog(instance.clone(), epoch)),
-        received.map(|end| LineageReport::Received(instance.clone(), for_node(end))),
-        closed.map(|end| LineageReport::Written(instance.clone(), for_node(end))),
-        open.map(|(state, offset)| written(instance.clone(), for_node(Position { state, offset }))),
-    ];
-    reports.into_iter().flatten().collect()
 }

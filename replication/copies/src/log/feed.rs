@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -29,6 +29,7 @@ use tokio::time::sleep;
 use super::ends::{for_log, for_node};
 use super::push::Push;
 use crate::layout::{LogFolder, is_absent};
+use crate::locked;
 use crate::progress::{self, Phase};
 use crate::queue::StoreWorkers;
 use crate::state::{ckpt, to_checkpoint_id};
@@ -55,88 +56,13 @@ pub struct Feeds {
     pub repairs: watch::Sender<Option<Repair>>,
 }
 
-/// A file server asks for the repair of a chunk.
-#[derive(Clone, Debug)]
-pub struct Repair {
-    pub instance: Instance,
-    pub chunk: Suspect,
-    server: Weak<UnixDatagram>,
-}
-
-impl Repair {
-    /// Lets the service continue, with the repaired chunk or with an error.
-    pub fn answer(&self) {
-        if let Some(server) = self.server.upgrade() {
-            let packet = Request::Tried(self.chunk).encode();
-            let _ = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
-        }
-    }
-}
-
+/// A feed, with its tasks and its streams.
 #[derive(Debug)]
 struct Entry {
     feed: Arc<Feed>,
     /// Dropping a set ends its tasks.
     _tasks: JoinSet<()>,
     pushes: BTreeMap<NodeId, Push>,
-}
-
-/// The log of one instance under one epoch.
-#[derive(Debug)]
-pub(super) struct Feed {
-    pub(super) instance: Instance,
-    pub(super) epoch: Epoch,
-    pub(super) folder: LogFolder,
-    /// The position up to which the streams may send.
-    pub(super) end: watch::Sender<Option<Position>>,
-    shared: Mutex<Shared>,
-    /// Notified when the report may have changed.
-    changed: Notify,
-    /// Notified when the next report must not wait.
-    urgent: Notify,
-    /// Notified when there may be a file server to connect to.
-    started: Notify,
-    repairs: watch::Sender<Option<Repair>>,
-}
-
-#[derive(Debug, Default)]
-struct Shared {
-    ledger: Ledger,
-    server: Option<Arc<UnixDatagram>>,
-    /// An answer that did not fit into the socket's buffer.
-    unsent: Option<u64>,
-    targets: Vec<NodeId>,
-    is_running: bool,
-    /// Whether the service runs, and has no file server.
-    is_off: bool,
-    /// Whether the present run has had a file server, which has ended.
-    has_server_ended: bool,
-}
-
-impl Shared {
-    fn set_running(&mut self, is_running: bool) {
-        self.is_running = is_running;
-        self.is_off &= is_running;
-        self.has_server_ended &= is_running;
-    }
-
-    fn on_server_end(&mut self) {
-        self.ledger.on_server_end();
-        (self.server, self.unsent) = (None, None);
-        self.has_server_ended = self.is_running;
-    }
-
-    /// A run ends with its file server, but a sick disk delays the report of that end. Such a run has answered no
-    /// fsync without the log.
-    fn on_server_absent(&mut self, was_running: bool) {
-        self.is_off = was_running && self.is_running && !self.has_server_ended;
-    }
-}
-
-impl std::fmt::Debug for Feeds {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.by_instance.fmt(f)
-    }
 }
 
 impl Feeds {
@@ -157,10 +83,11 @@ impl Feeds {
 
     /// From now on exactly these boards get the log of an instance.
     pub fn serve(&mut self, instance: &Instance, to: &[NodeId]) {
-        match to.is_empty() {
-            true => self.targets.remove(instance),
-            false => self.targets.insert(instance.clone(), to.to_vec()),
-        };
+        if to.is_empty() {
+            self.targets.remove(instance);
+        } else {
+            self.targets.insert(instance.clone(), to.to_vec());
+        }
         self.push_to_targets(instance);
     }
 
@@ -174,9 +101,10 @@ impl Feeds {
             Report::Ended { .. } => self.running.remove(instance),
             _ => return,
         };
+
         let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
         let is_running = self.running.contains(instance);
-        feed.update(|it| it.set_running(is_running));
+        feed.update(|shared| shared.set_running(is_running));
         feed.started.notify_one();
     }
 
@@ -246,6 +174,7 @@ impl Feeds {
             started: Notify::new(),
             repairs: self.repairs.clone(),
         });
+
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(feed.clone().follow_servers());
         tasks.spawn_boxed(
@@ -257,6 +186,7 @@ impl Feeds {
     fn push_to_targets(&mut self, instance: &Instance) {
         let Some(Entry { feed, pushes, .. }) = self.by_instance.get_mut(instance) else { return };
         let targets = self.targets.get(instance).cloned().unwrap_or_default();
+
         pushes.retain(|board, _| targets.contains(board));
         for board in &targets {
             pushes
@@ -265,6 +195,48 @@ impl Feeds {
         }
         feed.update(|shared| shared.targets = targets);
     }
+}
+
+impl std::fmt::Debug for Feeds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.by_instance.fmt(f)
+    }
+}
+
+/// A file server asks for the repair of a chunk.
+#[derive(Clone, Debug)]
+pub struct Repair {
+    pub instance: Instance,
+    pub chunk: Suspect,
+    server: Weak<UnixDatagram>,
+}
+
+impl Repair {
+    /// Lets the service continue, with the repaired chunk or with an error.
+    pub fn answer(&self) {
+        if let Some(server) = self.server.upgrade() {
+            let packet = Request::Tried(self.chunk).encode();
+            let _ = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        }
+    }
+}
+
+/// The log of one instance under one epoch.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) instance: Instance,
+    pub(super) epoch: Epoch,
+    pub(super) folder: LogFolder,
+    /// The position up to which the streams may send.
+    pub(super) end: watch::Sender<Option<Position>>,
+    shared: Mutex<Shared>,
+    /// Notified when the report may have changed.
+    changed: Notify,
+    /// Notified when the next report must not wait.
+    urgent: Notify,
+    /// Notified when there may be a file server to connect to.
+    started: Notify,
+    repairs: watch::Sender<Option<Repair>>,
 }
 
 impl Feed {
@@ -286,12 +258,14 @@ impl Feed {
         let now = ledger_time();
         let due = shared.ledger.due_bypass(now);
         change(&mut shared);
+
         let answer = shared.ledger.take_answer().or(shared.unsent.take());
         if let (Some(ticket), Some(server)) = (answer, &shared.server) {
             let packet = Request::Answer { ticket }.encode();
             let sent = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
             shared.unsent = (sent == Err(rustix::io::Errno::AGAIN)).then_some(ticket);
         }
+
         if shared.ledger.due_bypass(now) != due {
             self.urgent.notify_one();
         }
@@ -300,22 +274,28 @@ impl Feed {
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.shared)
     }
 
     /// Follows one file server after the other.
     async fn follow_servers(self: Arc<Self>) {
         loop {
-            let (folder, was_running) = (self.folder.clone(), self.shared().is_running);
+            let folder = self.folder.clone();
+            let was_running = self.shared().is_running;
             let connected = spawn_blocking(move || wire::follow(folder.socket())).await;
             let connected = connected.unwrap_or_else(|error| Err(error.into()));
+
             // The socket preserves message boundaries, like a datagram socket.
             match connected.and_then(|socket| UnixDatagram::from_std(socket.into())) {
                 Ok(server) => {
                     let server = Arc::new(server);
-                    self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
+                    self.update(|shared| {
+                        shared.server = Some(server.clone());
+                        shared.is_off = false;
+                    });
                     let Err(error) = self.follow(&server).await;
                     tracing::debug!(instance = %self.instance, %error, "its file server has ended");
+
                     let end = self.shared().ledger.end().map(for_log);
                     self.update(Shared::on_server_end);
                     self.end.send_replace(None);
@@ -323,6 +303,7 @@ impl Feed {
                         let folder = self.folder.clone();
                         drop(spawn_blocking(move || folder.close_at(end)));
                     }
+
                     // Reconnect: the server may still run, and its fsyncs would wait forever.
                     tokio::select! {
                         () = sleep(RECONNECT_DELAY) => {}
@@ -330,7 +311,7 @@ impl Feed {
                     }
                 }
                 Err(error) if is_absent(&error) => {
-                    self.update(|it| it.on_server_absent(was_running));
+                    self.update(|shared| shared.on_server_absent(was_running));
                     self.started.notified().await;
                 }
                 Err(error) => {
@@ -341,12 +322,13 @@ impl Feed {
         }
     }
 
+    /// Takes the progress and the requests for repairs of one file server, until the connection fails.
     async fn follow(&self, server: &Arc<UnixDatagram>) -> io::Result<std::convert::Infallible> {
         let mut packet = [0; wire::PACKET_BYTES_MAX];
         loop {
             let length = server.recv(&mut packet).await?;
-            let (progress, mut end) = match Progress::decode(&packet[..length]) {
-                Ok(progress) => (progress, None),
+            let progress = match Progress::decode(&packet[..length]) {
+                Ok(progress) => progress,
                 Err(error) => {
                     let chunk = Suspect::decode(&packet[..length]).ok_or(error)?;
                     let (instance, server) = (self.instance.clone(), Arc::downgrade(server));
@@ -354,6 +336,8 @@ impl Feed {
                     continue;
                 }
             };
+
+            let mut end = None;
             self.update(|shared| {
                 shared.ledger.on_progress(&for_ledger(&progress), ledger_time());
                 end = shared.ledger.sendable_end().map(for_log);
@@ -370,24 +354,30 @@ impl Feed {
             if std::mem::replace(&mut captured_bytes, bytes) < bytes {
                 self.shared().ledger.on_capture(None, ledger_time());
             }
+
             let (reports, segments, has_unsent, has_ages) = {
                 let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
-                let (off, now) = (*is_off && !ledger.has_server(), ledger_time());
+                let off = *is_off && !ledger.has_server();
+                let now = ledger_time();
                 let needed = ledger.oldest_needed(targets).map(ckpt);
                 let segments = ledger.end().map(|end| (needed, for_log(end).state));
-                let (report, due) =
-                    (LogReport { off, ..ledger.report(now) }, ledger.due_bypass(now));
-                let has_ages = report.waits_ms > 0
-                    || report.behind.iter().any(|(_, ms)| *ms > 0)
-                    || ledger.is_bypassed() && due.is_none();
+                let report = LogReport { off, ..ledger.report(now) };
+                let due = ledger.due_bypass(now);
+
+                // These change with time alone, so the next report must not wait for an event.
+                let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
+                let is_bypass_pending = ledger.is_bypassed() && due.is_none();
+                let has_ages = report.waits_ms > 0 || is_lagging || is_bypass_pending;
                 (reported.advance(report, due), segments, unsent.is_some(), has_ages)
             };
+
             for report in reports {
                 let input =
                     Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
                 // An error means that the driver is gone.
                 let _ = inputs.send(input).await;
             }
+
             if let Some((needed, open)) = segments.filter(|_| segments != cleaned) {
                 cleaned = segments;
                 let feed = self.clone();
@@ -395,20 +385,58 @@ impl Feed {
                     // After an error, the cleanup for the next state removes the segments.
                     let _ = remove_old(&feed.folder, needed, open);
                     let free =
-                        statvfs(feed.folder.path()).map_or(0, |it| it.f_bavail * it.f_frsize);
+                        statvfs(feed.folder.path()).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
                     feed.update(|shared| shared.ledger.free_bytes = free);
                 }));
             }
+
             tokio::select! {
                 () = sleep(REPORT_EVERY) => {}
                 () = self.urgent.notified() => {}
             }
             if has_unsent {
+                // Each update sends the unsent answer again.
                 self.update(|_| ());
             } else if !has_ages {
                 self.changed.notified().await;
             }
         }
+    }
+}
+
+/// The part of a feed that its tasks, its streams and the driver change.
+#[derive(Debug, Default)]
+struct Shared {
+    ledger: Ledger,
+    server: Option<Arc<UnixDatagram>>,
+    /// An answer that did not fit into the socket's buffer.
+    unsent: Option<u64>,
+    targets: Vec<NodeId>,
+    is_running: bool,
+    /// Whether the service runs, and has no file server.
+    is_off: bool,
+    /// Whether the present run has had a file server, which has ended.
+    has_server_ended: bool,
+}
+
+impl Shared {
+    fn set_running(&mut self, is_running: bool) {
+        self.is_running = is_running;
+        self.is_off &= is_running;
+        self.has_server_ended &= is_running;
+    }
+
+    fn on_server_end(&mut self) {
+        self.ledger.on_server_end();
+        self.server = None;
+        self.unsent = None;
+        self.has_server_ended = self.is_running;
+    }
+
+    /// A run ends with its file server, but a sick disk delays the report of that end. Such a run has answered no
+    /// fsync without the log.
+    fn on_server_absent(&mut self, was_running: bool) {
+        self.is_off = was_running && self.is_running && !self.has_server_ended;
     }
 }
 
@@ -426,6 +454,7 @@ fn for_ledger(progress: &Progress) -> ledger::Progress {
         Some(end) if bypassed.is_some() => LogEnd::Bypassed(for_node(end)),
         Some(end) => LogEnd::Sendable(for_node(end)),
     };
+
     let Progress { ticket, answered, changes, .. } = *progress;
     ledger::Progress { end, ticket, answered, changes }
 }
@@ -435,13 +464,16 @@ fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::R
     let (mut keep, mut bytes) = (open, 0);
     let mut segments = log::segments(&folder.segments())?;
     segments.sort_unstable();
+
     for (id, length) in segments.into_iter().rev().filter(|(id, _)| *id < open) {
         bytes += length;
-        if bytes > KEPT_BYTES_MAX || Some(id) < needed || id.epoch != open.epoch {
+        let is_obsolete = Some(id) < needed || id.epoch != open.epoch;
+        if bytes > KEPT_BYTES_MAX || is_obsolete {
             break;
         }
         keep = id;
     }
+
     log::remove_before(&folder.segments(), keep)
 }
 

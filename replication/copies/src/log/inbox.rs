@@ -25,6 +25,7 @@ use super::ends::for_node;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::damage::confirmed::Confirmed;
 use crate::layout::LogFolder;
+use crate::locked;
 use crate::queue::StoreWorkers;
 use crate::state::ckpt;
 use crate::storage::give_way::reclaim_space_for_log;
@@ -51,6 +52,83 @@ pub struct Inboxes {
     sessions: Mutex<BTreeMap<Instance, Arc<Session>>>,
     /// When a failure was logged last. The active opens the next session at once.
     warned: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Inboxes {
+    pub(crate) fn new(stores: StoreWorkers) -> Self {
+        Self { stores, sessions: Mutex::default(), warned: Arc::default() }
+    }
+
+    /// Begins a session, and ends the one before. `newest` is the newest state of the instance here.
+    pub fn open(
+        &self,
+        instance: &Instance,
+        epoch: u64,
+        newest: Option<CheckpointId>,
+    ) -> io::Result<Arc<Session>> {
+        self.close(instance);
+
+        let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
+        let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
+        let (posted, receipt) = Default::default();
+        let session = Arc::new(Session { epoch, mailbox, posted, receipt });
+
+        let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
+        let folder = self.stores.log_folder(instance);
+        let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
+        let write = move || {
+            let Some(_locked) = own.lock_unless_closed(&lock) else { return };
+            if let Err(error) = own.run(&folder) {
+                let mut warned = locked(&warned);
+                if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
+                    *warned = Some(Instant::now());
+                    tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
+                }
+            }
+            own.close();
+        };
+
+        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
+        self.sessions().insert(instance.clone(), session.clone());
+        Ok(session)
+    }
+
+    /// The node is about to learn that this state is here.
+    pub(crate) fn on_stored(&self, instance: &Instance, id: CheckpointId) {
+        if let Some(session) =
+            self.sessions().get(instance).filter(|session| session.epoch == id.epoch.0)
+        {
+            let mut mailbox = session.mailbox();
+            mailbox.held = mailbox.held.max(Some(ckpt(id)));
+            session.posted.notify_one();
+        }
+    }
+
+    /// The synced end of each log.
+    pub fn positions(&self) -> Vec<LineageReport> {
+        let report = |(of, session): (&Instance, &Arc<Session>)| {
+            let synced = session.receipt.borrow().synced?;
+            Some(LineageReport::Received(of.clone(), for_node(synced)))
+        };
+        self.sessions().iter().filter_map(report).collect()
+    }
+
+    /// Closes the session. No receipt for this instance is sent until the node allows a new session.
+    pub fn close(&self, instance: &Instance) {
+        if let Some(session) = self.sessions().remove(instance) {
+            session.close();
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Instance, Arc<Session>>> {
+        locked(&self.sessions)
+    }
+}
+
+impl Drop for Inboxes {
+    fn drop(&mut self) {
+        self.sessions().values().for_each(|session| session.close());
+    }
 }
 
 /// One stream from the active. Its receipts are valid until the session is closed.
@@ -90,78 +168,6 @@ enum InboxError {
     Removed,
 }
 
-impl Inboxes {
-    pub(crate) fn new(stores: StoreWorkers) -> Self {
-        Self { stores, sessions: Mutex::default(), warned: Arc::default() }
-    }
-
-    /// Begins a session, and ends the one before. `newest` is the newest state of the instance here.
-    pub fn open(
-        &self,
-        instance: &Instance,
-        epoch: u64,
-        newest: Option<CheckpointId>,
-    ) -> io::Result<Arc<Session>> {
-        self.close(instance);
-        let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
-        let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
-        let (posted, receipt) = Default::default();
-        let session = Arc::new(Session { epoch, mailbox, posted, receipt });
-        let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
-        let folder = self.stores.log_folder(instance);
-        let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
-        let write = move || {
-            let Some(_locked) = own.lock_unless_closed(&lock) else { return };
-            if let Err(error) = own.run(&folder) {
-                let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
-                if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
-                    *warned = Some(Instant::now());
-                    tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
-                }
-            }
-            own.close();
-        };
-        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
-        self.sessions().insert(instance.clone(), session.clone());
-        Ok(session)
-    }
-
-    /// The node is about to learn that this state is here.
-    pub(crate) fn on_stored(&self, instance: &Instance, id: CheckpointId) {
-        if let Some(session) = self.sessions().get(instance).filter(|it| it.epoch == id.epoch.0) {
-            let mut mailbox = session.mailbox();
-            mailbox.held = mailbox.held.max(Some(ckpt(id)));
-            session.posted.notify_one();
-        }
-    }
-
-    /// The synced end of each log.
-    pub fn positions(&self) -> Vec<LineageReport> {
-        let report = |(of, session): (&Instance, &Arc<Session>)| {
-            let synced = session.receipt.borrow().synced?;
-            Some(LineageReport::Received(of.clone(), for_node(synced)))
-        };
-        self.sessions().iter().filter_map(report).collect()
-    }
-
-    /// Closes the session. No receipt for this instance is sent until the node allows a new session.
-    pub fn close(&self, instance: &Instance) {
-        if let Some(session) = self.sessions().remove(instance) {
-            session.close();
-        }
-    }
-
-    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Instance, Arc<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Inboxes {
-    fn drop(&mut self) {
-        self.sessions().values().for_each(|session| session.close());
-    }
-}
-
 impl Session {
     /// Check this after a receipt was read, and before the receipt is sent.
     pub(super) fn is_closed(&self) -> bool {
@@ -196,7 +202,9 @@ impl Session {
     fn credit(&self, mailbox: &mut Mailbox) {
         if mailbox.waiting_bytes <= WAITING_BYTES {
             let is_due = mailbox.read - mailbox.credited >= CREDIT_STEP_BYTES;
-            mailbox.credited = if is_due { mailbox.read } else { mailbox.credited };
+            if is_due {
+                mailbox.credited = mailbox.read;
+            }
             self.receipt.send_if_modified(|receipt| {
                 receipt.consumed = mailbox.read;
                 is_due
@@ -218,7 +226,7 @@ impl Session {
     }
 
     fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
-        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.mailbox)
     }
 
     /// Writes and checks the log until the session is closed.
@@ -230,6 +238,7 @@ impl Session {
             let checker = checker.spawn_scoped(scope, move || {
                 self.check_records(&folder.inbox(), &ended).inspect_err(|_| self.close())
             })?;
+
             let written = self.write(folder);
             drop(writing);
             written?;
@@ -243,6 +252,7 @@ impl Session {
         while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
             let (held, end) = (self.mailbox().held, self.receipt.borrow().synced);
             let Some((first, end)) = held.map(Position::of).zip(end) else { continue };
+
             let mut at = unchecked.map_or(first, |at| at.max(first));
             for _ in (0..CHECKED_SLICES_MAX).take_while(|_| !self.is_closed()) {
                 match log::check_slice(inbox, at, end) {
@@ -262,9 +272,11 @@ impl Session {
         let (mut inbox, mut known) = (None::<Inbox>, None);
         let mut confirmed = Confirmed::open(folder);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
+
         loop {
-            let is_idle =
-                |it: &mut Mailbox| !it.is_closed && it.held == known && it.records.is_empty();
+            let is_idle = |mailbox: &mut Mailbox| {
+                !mailbox.is_closed && mailbox.held == known && mailbox.records.is_empty()
+            };
             let (mut mailbox, waited) = self
                 .posted
                 .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
@@ -277,34 +289,38 @@ impl Session {
                 inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
                 continue;
             }
-            let (held, arrived) =
-                (mailbox.held.ok_or(InboxError::TooEarly)?, take(&mut mailbox.records));
+
+            let held = mailbox.held.ok_or(InboxError::TooEarly)?;
+            let arrived = take(&mut mailbox.records);
             mailbox.waiting_bytes = 0;
             self.credit(&mut mailbox);
             drop(mailbox);
+
             let inbox = match &mut inbox {
                 Some(inbox) => inbox,
                 None => inbox.insert(open_inbox(folder, held)?),
             };
             inbox.skip_to(held);
+
             // The previous state and its log are kept, in case the newest state cannot be read.
             if let Some(before) = known.replace(held).filter(|before| *before != held) {
-                let older =
-                    log::segments(&folder.inbox())?.into_iter().filter(|(id, _)| *id < held);
-                let is_long =
-                    older.filter(|(id, _)| *id >= before).any(|it| it.1 > SPARE_BYTES_MAX);
+                let segments = log::segments(&folder.inbox())?;
+                let mut spare = segments.into_iter().filter(|(id, _)| before <= *id && *id < held);
+                let is_long = spare.any(|(_, bytes)| bytes > SPARE_BYTES_MAX);
                 inbox.remove_before(if is_long { held } else { before });
             }
-            reclaim_space_for_log(
-                folder.path(),
-                arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum(),
-            );
+
+            let arrived_bytes: u64 = arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+            reclaim_space_for_log(folder.path(), arrived_bytes);
             for (Records { at, is_packed, .. }, bytes) in arrived {
-                match is_packed {
-                    true => inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?,
-                    false => inbox.append(at, &bytes)?,
+                if is_packed {
+                    inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?;
+                } else {
+                    inbox.append(at, &bytes)?;
                 }
             }
+
+            // A receipt promises that a takeover finds these records on the disk.
             let synced = inbox.sync()?;
             check_exists(folder, inbox)?;
             self.receipt.send_modify(|receipt| receipt.synced = Some(synced));
@@ -330,9 +346,12 @@ fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
             _ => sync_folder(path)?,
         }
     }
+
     // On a full disk, space must be freed before anything is written.
     let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
-    older.map_or(Ok(()), |(before, _)| log::remove_before(&folder.inbox(), before))?;
+    if let Some((before, _)) = older {
+        log::remove_before(&folder.inbox(), before)?;
+    }
     Ok(Inbox::open(&folder.inbox(), held)?)
 }
 

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::feed::Feed;
 use super::messages::{Hello, Receipt};
 use super::reader::Reader;
+use crate::locked;
 use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::serve::paced;
 
@@ -40,8 +41,10 @@ impl Push {
         to: NodeId,
         swarms: watch::Receiver<Option<Swarm>>,
     ) -> Self {
-        let (replace, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let replace = Arc::new(Notify::new());
         let replaced = replace.clone();
+
+        let mut task = JoinSet::new();
         task.spawn_boxed(async move {
             loop {
                 tokio::select! {
@@ -54,14 +57,17 @@ impl Push {
     }
 }
 
+/// Opens one stream after the other, and never returns.
 async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) {
     let mut backoff = RETRY_DELAY_MIN;
     loop {
-        let (began, swarm) = (Instant::now(), swarms.borrow().clone());
+        let began = Instant::now();
+        let swarm = swarms.borrow().clone();
         if let Some(swarm) = swarm {
             let Err(error) = Stream { feed, to }.run(&swarm).await;
             tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
         }
+
         backoff = if began.elapsed() > RETRY_DELAY_MAX {
             RETRY_DELAY_MIN
         } else {
@@ -91,15 +97,20 @@ impl Stream<'_> {
         let (mut incoming, mut outgoing) = halves(stream);
         let Feed { instance, epoch, .. } = self.feed;
         outgoing.send(&Hello { instance: instance.clone(), epoch: *epoch }).await?;
+
         let mut pace = Pace::new();
-        let (credit, synced) = (Notify::new(), watch::Sender::new(None));
-        let flow = Flow { pace: Mutex::new(&mut pace), credit, synced };
+        let flow = Flow {
+            pace: Mutex::new(&mut pace),
+            credit: Notify::new(),
+            synced: watch::Sender::new(None),
+        };
         tokio::select! {
             ended = self.read_receipts(&mut incoming, &flow) => ended,
             ended = self.send_records(&mut outgoing, &flow) => ended,
         }
     }
 
+    /// Gives each receipt to the ledger, and its credit to the sending direction.
     async fn read_receipts(
         &self,
         incoming: &mut Incoming,
@@ -112,15 +123,18 @@ impl Stream<'_> {
                 receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             // An idle service sends nothing, and gets nothing.
             time_limit = Duration::MAX;
+
             self.feed.on_receipt(self.to, synced);
             flow.synced.send_if_modified(|known| std::mem::replace(known, synced) != synced);
-            let mut pace = flow.pace.lock().unwrap_or_else(PoisonError::into_inner);
+
+            let mut pace = locked(&flow.pace);
             let known = pace.on_consumed(consumed, clock::now_ns());
             known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
             flow.credit.notify_one();
         }
     }
 
+    /// Sends the log as it grows. The first receipt that names a position says where to begin.
     async fn send_records(
         &self,
         outgoing: &mut Outgoing,
@@ -129,15 +143,20 @@ impl Stream<'_> {
         let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
         let (mut sent, mut stuck_at) = (None::<Position>, None);
         let mut reader = Reader::new(self.feed.folder.segments());
+
         loop {
             let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
             // A target that has got a newer state needs nothing from before that state.
             sent = sent.max(synced);
+
             if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
                 let read = reader.message(from, to).await?;
-                if std::mem::replace(&mut stuck_at, read.is_none().then_some(from)) != stuck_at {
+                let was_stuck_at = stuck_at;
+                stuck_at = read.is_none().then_some(from);
+                if stuck_at != was_stuck_at {
                     self.feed.set_stuck(self.to, stuck_at);
                 }
+
                 if let Some((message, next)) = read {
                     let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
                     timeout(SILENCE_TIMEOUT * 4, sending)
@@ -149,6 +168,7 @@ impl Stream<'_> {
             } else if stuck_at.take().is_some() {
                 self.feed.set_stuck(self.to, None);
             }
+
             // Both senders outlive this function.
             tokio::select! {
                 _ = ends.changed() => {}

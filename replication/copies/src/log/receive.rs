@@ -26,6 +26,7 @@ pub async fn receive<F: Future<Output = Option<Arc<Session>>>>(
         outgoing.close().await;
         return Ok(());
     };
+
     let _guard = CloseOnDrop(&session);
     tokio::select! {
         ended = send_receipts(&mut outgoing, &session) => ended,
@@ -42,6 +43,7 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
+/// Sends the newest receipt after each change, until the session is closed.
 async fn send_receipts(outgoing: &mut Outgoing, session: &Session) -> Result<(), WireError> {
     let mut receipts = session.receipt.subscribe();
     loop {
@@ -49,12 +51,14 @@ async fn send_receipts(outgoing: &mut Outgoing, session: &Session) -> Result<(),
         if session.is_closed() {
             return Ok(());
         }
+
         outgoing.send(&receipt).await?;
         // This cannot fail: the session owns the sender.
         let _ = receipts.changed().await;
     }
 }
 
+/// Gives each batch of records to the thread of the session.
 async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infallible, WireError> {
     let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
     incoming.bytes = 0;
@@ -65,11 +69,13 @@ async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infa
             let what = format!("{length} bytes of a log, at most {BATCH_BYTES_MAX} allowed");
             return Err(WireError::Garbled(what));
         }
+
         let (mut bytes, mut filled) = (vec![0; length], 0);
         while filled < length {
             filled += incoming.read_some(&mut bytes[filled..]).await?;
             session.on_read(incoming.bytes);
         }
+
         if !session.post(records, bytes) {
             return Err(WireError::Garbled("more of a log than there is credit for".to_owned()));
         }
