@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -22,6 +22,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::compression::Compression;
 use crate::error::{CaptureFailure, FreezeError, StorageError};
 use crate::fetch::{FetchError, Fetcher, Job};
+use crate::locked;
 use crate::log::feed::Feeds;
 use crate::log::inbox::Inboxes;
 use crate::messages::WireError;
@@ -61,6 +62,7 @@ impl Copies {
     pub fn new(store_workers: StoreWorkers) -> (Self, mpsc::Receiver<Input>) {
         let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
         store_workers.report_to(&inputs);
+
         let copies = Self {
             feeds: Feeds::new(store_workers.clone(), inputs.clone()),
             inboxes: Inboxes::new(store_workers.clone()),
@@ -92,6 +94,7 @@ impl Copies {
         let (inputs, of) = (self.inputs.clone(), instance.clone());
         let too_early = self.too_early.clone();
         let is_known_to_all = members.below(WIRE_IN_PLACE).next().is_none();
+
         let job = move |worker: &mut StoreWorker| {
             worker.storage.is_known_to_all = is_known_to_all;
             // The node waits for a result, also after a panic. The store's thread survives the panic.
@@ -102,31 +105,33 @@ impl Copies {
                 Ok(result) => (result, None),
                 Err(panic) => (Err(CaptureFailure::Panicked), Some(panic)),
             };
+
             if matches!(result, Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted))) {
-                too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
+                locked(&too_early).insert((of.clone(), id));
             }
+
             let result = result.map_err(|error| error.to_string());
             let has_shrunk = result.is_ok() && worker.storage.in_place().has_shrunk();
             worker.storage.check_free_space();
+
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Captured { instance: of.clone(), id, result });
             if has_shrunk {
                 worker.site.report(Input::Shrunk(of));
             }
+
             if let Some(panic) = panic {
                 resume_unwind(panic);
             }
         };
+
         self.store_workers.of(instance)?.put(job).then_some(()).ok_or(CaptureFailure::Behind)
     }
 
     /// Whether a capture has failed only because its service was being started. Call it once for each
     /// [`Input::Captured`], which has a text and no code.
     pub fn take_too_early(&self, instance: &Instance, id: CheckpointId) -> bool {
-        self.too_early
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&(instance.clone(), id))
+        locked(&self.too_early).remove(&(instance.clone(), id))
     }
 
     /// Tells the node whether an instance has its data outside of its state folder. False if the queue is full.
@@ -163,6 +168,7 @@ impl Copies {
                 tracing::error!(instance = %of, %error, "what it wrote in isolation may be lost");
             }
         };
+
         if !self.store_workers.of(instance).is_ok_and(|queue| queue.put(job)) {
             tracing::error!(%instance, "the disk does not keep up: what it wrote in isolation may be lost");
         }
@@ -208,12 +214,13 @@ impl Copies {
             self.inboxes.close(instance);
             self.feeds.forget(instance);
         }
-        let kept = queue.put(move |worker| {
+
+        let is_queued = queue.put(move |worker| {
             if let Err(error) = worker.keep(&states) {
                 tracing::warn!(instance = %of, %error, "old states stay for now");
             }
         });
-        if !kept {
+        if !is_queued {
             tracing::warn!(%instance, "the disk does not keep up: old states stay for now");
         }
     }
@@ -229,9 +236,11 @@ impl Copies {
         spec: Option<Box<ServiceSpec>>,
     ) {
         self.reap();
+
         let (fetcher, swarm, inputs) = (self.fetcher.clone(), swarm.clone(), self.inputs.clone());
         let job = Job { instance: instance.clone(), id, from };
         let (of, store_workers) = (instance.clone(), self.store_workers.clone());
+
         let task = self.tasks.spawn_boxed(async move {
             let result = fetcher.fetch(&swarm, job).await;
             if result.as_ref().is_err_and(FetchError::is_own_disk)
@@ -243,6 +252,7 @@ impl Copies {
             if let Err(FetchError::Wire(WireError::Garbled(what))) = &result {
                 let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
             }
+
             let arrived = result.is_ok();
             let result = result
                 .map_err(|error| NotFetched { own_disk: error.is_own_disk(), why: error.why() });
@@ -252,12 +262,14 @@ impl Copies {
                 let writer = spec.as_ref().map(|spec| (spec.digest(), id.epoch));
                 queue.put(move |worker| worker.storage.record_writer(writer));
             }
+
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
-            if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
+            if arrived && let (Some(queue), Some(spec)) = (queue, spec) {
                 // If the queue is full, the next state triggers this again.
                 let _ = queue.put(move |worker| worker.prepare_takeover(&spec));
             }
         });
+
         if let Some(older) = self.fetching.insert(instance, task) {
             older.abort();
         }
@@ -280,14 +292,16 @@ impl Copies {
         let queue = self.store_workers.of(&instance);
         Box::pin(async move {
             // Such a state may be in place, and a rollback may start a release that knows no volumes.
-            let waits =
-                |it: &mut StoreWorker| it.site.is_program_on_trial() && !it.site.has_volume();
+            let must_wait = |worker: &mut StoreWorker| {
+                worker.site.is_program_on_trial() && !worker.site.has_volume()
+            };
             if let Ok(queue) = queue
-                && queue.run(waits).await.is_ok_and(|it| it)
+                && queue.run(must_wait).await.unwrap_or(false)
             {
                 return Err("a new version of the program is on trial here".to_owned());
             }
-            fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|it| it.why())
+
+            fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|error| error.why())
         })
     }
 
@@ -322,6 +336,7 @@ impl Copies {
         });
     }
 
+    /// Forgets the tasks that have ended.
     fn reap(&mut self) {
         while self.tasks.try_join_next().is_some() {}
         self.fetching.retain(|_, task| !task.is_finished());

@@ -11,7 +11,7 @@ mod legacy;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
@@ -33,6 +33,7 @@ use super::messages::{
 use super::serve::IDLE_MAX;
 use crate::error::{FolderError, StorageError};
 use crate::layout::STATES;
+use crate::locked;
 use crate::queue::{Queue, StoreWorkers};
 use crate::state::to_checkpoint_id;
 use crate::worker::StoreWorker;
@@ -51,6 +52,330 @@ const WAITS_MAX: u32 = 1200;
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// Bytes read from a stream at once.
 const READ_BYTES: usize = 16 << 10;
+
+/// A state to fetch.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    pub(crate) instance: Instance,
+    pub(crate) id: CheckpointId,
+    pub(crate) from: NodeId,
+}
+
+/// Fetches states.
+#[derive(Debug)]
+pub(crate) struct Fetcher {
+    store_workers: StoreWorkers,
+    by_peer: Mutex<BTreeMap<NodeId, Arc<PeerStreams>>>,
+}
+
+/// The streams to one peer.
+struct PeerStreams {
+    permits: Semaphore,
+    idle: Mutex<Vec<Channel>>,
+    /// Notified when the peer has connected again.
+    reconnected: Notify,
+}
+
+impl std::fmt::Debug for PeerStreams {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PeerStreams(..)")
+    }
+}
+
+impl Fetcher {
+    pub(crate) fn new(store_workers: StoreWorkers) -> Self {
+        Self { store_workers, by_peer: Mutex::default() }
+    }
+
+    /// Fetches a state. The state is durable when this returns `Ok`. Dropping the future loses no frame
+    /// that has arrived.
+    pub(crate) async fn fetch(&self, swarm: &Swarm, job: Job) -> Result<Transferred, FetchError> {
+        let streams = self.streams_to(job.from);
+        loop {
+            tokio::select! {
+                fetched = self.transfer(swarm, &streams, &job) => return fetched,
+                // The stream may lead to an earlier process of the peer.
+                () = streams.reconnected.notified() => {}
+            }
+        }
+    }
+
+    /// One attempt. It puts the stream back among the idle ones if that can carry another transfer.
+    async fn transfer(
+        &self,
+        swarm: &Swarm,
+        streams: &PeerStreams,
+        job: &Job,
+    ) -> Result<Transferred, FetchError> {
+        let queue = self.store_workers.of(&job.instance)?;
+        let (held, accepts_in_place) =
+            queue.run(|worker| (held(worker), worker.site.accepts_in_place())).await?;
+        let held = held?;
+        if held.iter().any(|state| state.id == job.id) {
+            return Ok(Transferred::default());
+        }
+
+        let may_be_in_place = accepts_in_place || job.id.is_given();
+        let want = Want {
+            version: if may_be_in_place { VERSION } else { VERSION_OF_DELTAS },
+            instance: job.instance.clone(),
+            id: job.id,
+            held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
+        };
+        let Ok(_permit) = streams.permits.acquire().await else {
+            return Err(BulkError::Closed.into());
+        };
+        let (mut channel, start) = ask(swarm, job.from, streams, &want).await?;
+
+        let fetched = match start {
+            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
+            Response::Delta { head, all } => {
+                Ok(frames::receive(&queue, job, &mut channel, &head, all).await?)
+            }
+            Response::Begin { header_bytes, all } => {
+                Ok(legacy::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
+            }
+            Response::Root { hash, base } => {
+                let (fetched, is_reusable) =
+                    Box::pin(in_place::receive(&queue, job, &mut channel, hash, base)).await?;
+                if !is_reusable {
+                    return Ok(fetched);
+                }
+                Ok(fetched)
+            }
+            Response::Wait | Response::Frame { .. } => {
+                return Err(WireError::Garbled("a frame without a head".to_owned()).into());
+            }
+        };
+
+        channel.used_ns = clock::now_ns();
+        locked(&streams.idle).push(channel);
+        fetched
+    }
+
+    /// The peer has connected again. Older streams may lead to an earlier process of it, and their answers would be waited
+    /// for ([`REUSED_WAIT`], [`SILENCE_TIMEOUT`]). Transfers that are in progress ask again, but only for the missing rest.
+    pub(crate) fn on_reconnect(&self, peer: &NodeId) {
+        let by_peer = locked(&self.by_peer);
+        if let Some(streams) = by_peer.get(peer) {
+            locked(&streams.idle).clear();
+            streams.reconnected.notify_waiters();
+        }
+    }
+
+    /// The streams to a peer. This also drops stale streams, and forgets the peers that have none in use or idle.
+    fn streams_to(&self, peer: NodeId) -> Arc<PeerStreams> {
+        let mut by_peer = locked(&self.by_peer);
+        let new = || {
+            let permits = Semaphore::new(STREAMS_MAX);
+            Arc::new(PeerStreams { permits, idle: Mutex::default(), reconnected: Notify::new() })
+        };
+        let streams = by_peer.entry(peer).or_insert_with(new).clone();
+
+        by_peer.retain(|_, streams| {
+            let mut idle = locked(&streams.idle);
+            idle.retain(Channel::is_fresh);
+            !idle.is_empty() || Arc::strong_count(streams) > 1
+        });
+        streams
+    }
+}
+
+/// The complete states here, oldest first. Manifests are left out if none may be used as an ancestor.
+fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StorageError> {
+    let without = worker.storage.manifests.without_ancestor;
+    let states = worker.storage.manifests.store()?.states(STATES);
+    let states = states
+        .iter()
+        .map(|state| HeldState { id: to_checkpoint_id(state.ckpt), hash: state.hash.0 });
+    let mut states: Vec<_> = states.filter(|_| !without).collect();
+
+    for id in worker.storage.all_states()? {
+        let root = worker.storage.in_place().kept_root(id)?;
+        states.extend(root.map(|root| HeldState { id, hash: root.hash() }));
+    }
+
+    if worker.site.has_volume() {
+        states.sort_by_key(|state| (!state.id.is_given(), state.id));
+    }
+    Ok(states)
+}
+
+/// Asks on an idle stream, or on a new one, until there is an answer.
+async fn ask(
+    swarm: &Swarm,
+    peer: NodeId,
+    streams: &PeerStreams,
+    want: &Want,
+) -> Result<(Channel, Response), FetchError> {
+    let mut attempt = 1;
+    loop {
+        let idle = locked(&streams.idle).pop();
+        let reused = idle.is_some();
+        let mut channel = match idle {
+            Some(channel) => channel,
+            None => Channel::new(halves(swarm.open_bulk(peer).await?)),
+        };
+
+        let first_wait = if reused { REUSED_WAIT } else { SILENCE_TIMEOUT };
+        match channel.ask(want, first_wait).await {
+            Ok(start) => return Ok((channel, start)),
+            Err(WireError::Io(_) | WireError::Silent) if reused => {
+                // The other idle streams lead to the same process of the peer.
+                locked(&streams.idle).clear();
+            }
+            Err(WireError::Io(_)) if attempt < ATTEMPTS => {
+                tokio::time::sleep(RETRY_DELAY * (1 << attempt)).await;
+                attempt += 1;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Lets `finish` make a state durable on the store's thread, unless the fetch is dropped first. Returns the state's size.
+async fn store_state(
+    queue: &Queue,
+    finish: impl FnOnce(&mut StoreWorker) -> Result<Durable, FetchError> + Send + 'static,
+) -> Result<u64, FetchError> {
+    let cancel_guard = CancelOnDrop::default();
+    let is_cancelled = cancel_guard.0.clone();
+
+    let stored = queue.run(move |worker| {
+        if is_cancelled.load(Ordering::Acquire) {
+            return Err(BulkError::Closed.into());
+        }
+        let finished = finish(worker);
+        worker.storage.check_free_space();
+        on_stored(worker, to_checkpoint_id(finished?.ckpt()))
+    });
+    stored.await?
+}
+
+/// A fetched state is durable. Returns its size.
+fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchError> {
+    worker.storage.manifests.without_ancestor = false;
+    let state = worker.storage.state(id)?;
+
+    // An undo state says nothing about the present data.
+    if !id.is_given() || worker.storage.in_place().kept_root(id)?.is_none() {
+        worker.storage.check_for_loss(id, state.size()?);
+    }
+
+    // The files of the new state may need more space than those of the last one.
+    worker.storage.check_free_space();
+    Ok(state.bytes())
+}
+
+/// Cancels a waiting job when it is dropped.
+#[derive(Default)]
+struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+/// One stream, during a transfer or between two.
+pub struct Channel {
+    pub incoming: Incoming,
+    pub outgoing: Outgoing,
+    /// When the stream was last used, on the lease clock.
+    used_ns: u64,
+    consumed: u64,
+    credited: u64,
+    /// The protocol version on this stream. The peer has refused newer ones.
+    version: u16,
+}
+
+impl Channel {
+    pub fn new((incoming, outgoing): (Incoming, Outgoing)) -> Self {
+        Self {
+            incoming,
+            outgoing,
+            used_ns: clock::now_ns(),
+            consumed: 0,
+            credited: 0,
+            version: VERSION,
+        }
+    }
+
+    /// Whether the other side still waits for a request on this stream.
+    fn is_fresh(&self) -> bool {
+        let idle = Duration::from_nanos(clock::now_ns().saturating_sub(self.used_ns));
+        idle < IDLE_MAX * 3 / 4
+    }
+
+    /// Asks for a state, in the newest version that the peer knows.
+    async fn ask(&mut self, want: &Want, first_wait: Duration) -> Result<Response, WireError> {
+        loop {
+            (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
+            let want = Want { version: self.version.min(want.version), ..want.clone() };
+            self.outgoing.send(&Request::Want(Box::new(want))).await?;
+
+            let answer = self.answer(first_wait).await?;
+            match answer.refusal() {
+                Some(RefusalCode::OnlySegments) if self.version == VERSION => {
+                    self.version = VERSION_OF_SEGMENTS;
+                }
+                _ => return Ok(answer),
+            }
+        }
+    }
+
+    /// The next message that is not `Wait`.
+    async fn answer(&mut self, first_wait: Duration) -> Result<Response, WireError> {
+        for wait_count in 0..WAITS_MAX {
+            let wait = if wait_count == 0 { first_wait } else { SILENCE_TIMEOUT };
+            match self.incoming.receive(wait).await? {
+                Some(Response::Wait) => {}
+                Some(answer) => return Ok(answer),
+                None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            }
+        }
+        Err(WireError::Silent)
+    }
+
+    /// Receives the next frame.
+    async fn frame(&mut self, bytes_max: usize) -> Result<Vec<u8>, FetchError> {
+        match self.answer(SILENCE_TIMEOUT).await? {
+            Response::Frame { bytes } if bytes as usize <= bytes_max => {
+                let frame = self.take(bytes as usize).await?;
+                self.credit().await?;
+                Ok(frame)
+            }
+            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
+            _ => Err(WireError::Garbled("no frame, or a frame that is too long".to_owned()).into()),
+        }
+    }
+
+    /// Receives this many bytes of the transfer. The buffer grows by what arrives, not by what was announced.
+    pub async fn take(&mut self, bytes: usize) -> Result<Vec<u8>, WireError> {
+        let mut taken = Vec::new();
+        let mut piece = vec![0; READ_BYTES];
+        while taken.len() < bytes {
+            let limit = piece.len().min(bytes - taken.len());
+            let count = self.incoming.read_some(&mut piece[..limit]).await?;
+            taken.extend_from_slice(&piece[..count]);
+
+            self.consumed += count as u64;
+            if self.consumed - self.credited >= CREDIT_STEP_BYTES {
+                self.credit().await?;
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Tells the sender how many bytes were consumed.
+    pub async fn credit(&mut self) -> Result<(), WireError> {
+        if self.credited < self.consumed {
+            self.credited = self.consumed;
+            self.outgoing.send(&Request::Consumed(self.consumed)).await?;
+        }
+        Ok(())
+    }
+}
 
 /// Why a state did not arrive.
 #[derive(Debug, thiserror::Error)]
@@ -128,315 +453,6 @@ impl FetchError {
             }
             _ => false,
         }
-    }
-}
-
-/// A state to fetch.
-#[derive(Clone, Debug)]
-pub(crate) struct Job {
-    pub(crate) instance: Instance,
-    pub(crate) id: CheckpointId,
-    pub(crate) from: NodeId,
-}
-
-/// Fetches states.
-#[derive(Debug)]
-pub(crate) struct Fetcher {
-    store_workers: StoreWorkers,
-    by_peer: Mutex<BTreeMap<NodeId, Arc<PeerStreams>>>,
-}
-
-/// The streams to one peer.
-struct PeerStreams {
-    permits: Semaphore,
-    idle: Mutex<Vec<Channel>>,
-    /// Notified when the peer has connected again.
-    reconnected: Notify,
-}
-
-impl std::fmt::Debug for PeerStreams {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PeerStreams(..)")
-    }
-}
-
-/// One stream, during a transfer or between two.
-pub struct Channel {
-    pub incoming: Incoming,
-    pub outgoing: Outgoing,
-    /// When the stream was last used, on the lease clock.
-    used_ns: u64,
-    consumed: u64,
-    credited: u64,
-    /// The protocol version on this stream. The peer has refused newer ones.
-    version: u16,
-}
-
-impl Fetcher {
-    pub(crate) fn new(store_workers: StoreWorkers) -> Self {
-        Self { store_workers, by_peer: Mutex::default() }
-    }
-
-    /// Fetches a state. The state is durable when this returns `Ok`. Dropping the future loses no frame
-    /// that has arrived.
-    pub(crate) async fn fetch(&self, swarm: &Swarm, job: Job) -> Result<Transferred, FetchError> {
-        let streams = self.streams_to(job.from);
-        loop {
-            tokio::select! {
-                fetched = self.transfer(swarm, &streams, &job) => return fetched,
-                // The stream may lead to an earlier process of the peer.
-                () = streams.reconnected.notified() => {}
-            }
-        }
-    }
-
-    async fn transfer(
-        &self,
-        swarm: &Swarm,
-        streams: &PeerStreams,
-        job: &Job,
-    ) -> Result<Transferred, FetchError> {
-        let queue = self.store_workers.of(&job.instance)?;
-        let (held, is_able) = queue.run(|it| (held(it), it.site.accepts_in_place())).await?;
-        let held = held?;
-        if held.iter().any(|state| state.id == job.id) {
-            return Ok(Transferred::default());
-        }
-        let want = Want {
-            version: if is_able || job.id.is_given() { VERSION } else { VERSION_OF_DELTAS },
-            instance: job.instance.clone(),
-            id: job.id,
-            held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
-        };
-        let Ok(_permit) = streams.permits.acquire().await else {
-            return Err(BulkError::Closed.into());
-        };
-        let (mut channel, start) = ask(swarm, job.from, streams, &want).await?;
-        let fetched = match start {
-            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
-            Response::Delta { head, all } => {
-                Ok(frames::receive(&queue, job, &mut channel, &head, all).await?)
-            }
-            Response::Begin { header_bytes, all } => {
-                Ok(legacy::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
-            }
-            Response::Root { hash, base } => {
-                match Box::pin(in_place::receive(&queue, job, &mut channel, hash, base)).await? {
-                    (fetched, true) => Ok(fetched),
-                    (fetched, false) => return Ok(fetched),
-                }
-            }
-            Response::Wait | Response::Frame { .. } => {
-                return Err(WireError::Garbled("a frame without a head".to_owned()).into());
-            }
-        };
-        channel.used_ns = clock::now_ns();
-        streams.idle.lock().unwrap_or_else(PoisonError::into_inner).push(channel);
-        fetched
-    }
-
-    /// The peer has connected again. Older streams may lead to an earlier process of it, and their answers would be waited
-    /// for ([`REUSED_WAIT`], [`SILENCE_TIMEOUT`]). Transfers that are in progress ask again, but only for the missing rest.
-    pub(crate) fn on_reconnect(&self, peer: &NodeId) {
-        let by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(streams) = by_peer.get(peer) {
-            streams.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            streams.reconnected.notify_waiters();
-        }
-    }
-
-    fn streams_to(&self, peer: NodeId) -> Arc<PeerStreams> {
-        let mut by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || {
-            let permits = Semaphore::new(STREAMS_MAX);
-            Arc::new(PeerStreams { permits, idle: Mutex::default(), reconnected: Notify::new() })
-        };
-        let streams = by_peer.entry(peer).or_insert_with(new).clone();
-        by_peer.retain(|_, streams| {
-            let mut idle = streams.idle.lock().unwrap_or_else(PoisonError::into_inner);
-            idle.retain(Channel::is_fresh);
-            !idle.is_empty() || Arc::strong_count(streams) > 1
-        });
-        streams
-    }
-}
-
-/// The complete states here, oldest first. Manifests are left out if none may be used as an ancestor.
-fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StorageError> {
-    let without = worker.storage.manifests.without_ancestor;
-    let states = worker.storage.manifests.store()?.states(STATES);
-    let states = states.iter().map(|s| HeldState { id: to_checkpoint_id(s.ckpt), hash: s.hash.0 });
-    let mut states: Vec<_> = states.filter(|_| !without).collect();
-    for id in worker.storage.all_states()? {
-        states.extend(
-            worker
-                .storage
-                .in_place()
-                .kept_root(id)?
-                .map(|root| HeldState { id, hash: root.hash() }),
-        );
-    }
-    if worker.site.has_volume() {
-        states.sort_by_key(|it| (!it.id.is_given(), it.id));
-    }
-    Ok(states)
-}
-
-/// Asks on an idle stream, or on a new one, until there is an answer.
-async fn ask(
-    swarm: &Swarm,
-    peer: NodeId,
-    streams: &PeerStreams,
-    want: &Want,
-) -> Result<(Channel, Response), FetchError> {
-    let mut attempt = 1;
-    loop {
-        let idle = streams.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let reused = idle.is_some();
-        let mut channel = match idle {
-            Some(channel) => channel,
-            None => Channel::new(halves(swarm.open_bulk(peer).await?)),
-        };
-        let first_wait = if reused { REUSED_WAIT } else { SILENCE_TIMEOUT };
-        match channel.ask(want, first_wait).await {
-            Ok(start) => return Ok((channel, start)),
-            Err(WireError::Io(_) | WireError::Silent) if reused => {
-                // The other idle streams lead to the same process of the peer.
-                streams.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            }
-            Err(WireError::Io(_)) if attempt < ATTEMPTS => {
-                tokio::time::sleep(RETRY_DELAY * (1 << attempt)).await;
-                attempt += 1;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Lets `finish` make a state durable on the store's thread, unless the fetch is dropped first. Returns the state's size.
-async fn store_state(
-    queue: &Queue,
-    finish: impl FnOnce(&mut StoreWorker) -> Result<Durable, FetchError> + Send + 'static,
-) -> Result<u64, FetchError> {
-    let cancel_guard = CancelOnDrop::default();
-    let is_cancelled = cancel_guard.0.clone();
-    let stored = queue.run(move |worker| {
-        if is_cancelled.load(Ordering::Acquire) {
-            return Err(BulkError::Closed.into());
-        }
-        let finished = finish(worker);
-        worker.storage.check_free_space();
-        on_stored(worker, to_checkpoint_id(finished?.ckpt()))
-    });
-    stored.await?
-}
-
-/// A fetched state is durable. Returns its size.
-fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchError> {
-    worker.storage.manifests.without_ancestor = false;
-    let state = worker.storage.state(id)?;
-    // An undo state says nothing about the present data.
-    if !id.is_given() || worker.storage.in_place().kept_root(id)?.is_none() {
-        worker.storage.check_for_loss(id, state.size()?);
-    }
-    // The files of the new state may need more space than those of the last one.
-    worker.storage.check_free_space();
-    Ok(state.bytes())
-}
-
-/// Cancels a waiting job when it is dropped.
-#[derive(Default)]
-struct CancelOnDrop(Arc<AtomicBool>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-impl Channel {
-    pub fn new((incoming, outgoing): (Incoming, Outgoing)) -> Self {
-        Self {
-            incoming,
-            outgoing,
-            used_ns: clock::now_ns(),
-            consumed: 0,
-            credited: 0,
-            version: VERSION,
-        }
-    }
-
-    /// Whether the other side still waits for a request on this stream.
-    fn is_fresh(&self) -> bool {
-        let idle = Duration::from_nanos(clock::now_ns().saturating_sub(self.used_ns));
-        idle < IDLE_MAX * 3 / 4
-    }
-
-    /// Asks for a state, in the newest version that the peer knows.
-    async fn ask(&mut self, want: &Want, first_wait: Duration) -> Result<Response, WireError> {
-        loop {
-            (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
-            let want = Want { version: self.version.min(want.version), ..want.clone() };
-            self.outgoing.send(&Request::Want(Box::new(want))).await?;
-            let answer = self.answer(first_wait).await?;
-            match answer.refusal() {
-                Some(RefusalCode::OnlySegments) if self.version == VERSION => {
-                    self.version = VERSION_OF_SEGMENTS;
-                }
-                _ => return Ok(answer),
-            }
-        }
-    }
-
-    /// The next message that is not `Wait`.
-    async fn answer(&mut self, first_wait: Duration) -> Result<Response, WireError> {
-        for wait_count in 0..WAITS_MAX {
-            let wait = if wait_count == 0 { first_wait } else { SILENCE_TIMEOUT };
-            match self.incoming.receive(wait).await? {
-                Some(Response::Wait) => {}
-                Some(answer) => return Ok(answer),
-                None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            }
-        }
-        Err(WireError::Silent)
-    }
-
-    /// Receives the next frame.
-    async fn frame(&mut self, bytes_max: usize) -> Result<Vec<u8>, FetchError> {
-        match self.answer(SILENCE_TIMEOUT).await? {
-            Response::Frame { bytes } if bytes as usize <= bytes_max => {
-                let frame = self.take(bytes as usize).await?;
-                self.credit().await?;
-                Ok(frame)
-            }
-            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
-            _ => Err(WireError::Garbled("no frame, or a frame that is too long".to_owned()).into()),
-        }
-    }
-
-    /// Receives this many bytes of the transfer. The buffer grows by what arrives, not by what was announced.
-    pub async fn take(&mut self, bytes: usize) -> Result<Vec<u8>, WireError> {
-        let mut taken = Vec::new();
-        let mut piece = vec![0; READ_BYTES];
-        while taken.len() < bytes {
-            let limit = piece.len().min(bytes - taken.len());
-            let count = self.incoming.read_some(&mut piece[..limit]).await?;
-            taken.extend_from_slice(&piece[..count]);
-            self.consumed += count as u64;
-            if self.consumed - self.credited >= CREDIT_STEP_BYTES {
-                self.credit().await?;
-            }
-        }
-        Ok(taken)
-    }
-
-    /// Tells the sender how many bytes were consumed.
-    pub async fn credit(&mut self) -> Result<(), WireError> {
-        if self.credited < self.consumed {
-            self.credited = self.consumed;
-            self.outgoing.send(&Request::Consumed(self.consumed)).await?;
-        }
-        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::board::Board;
 use crate::error::StorageError;
 use crate::layout::LogFolder;
+use crate::locked;
 use crate::manifests::create_durably;
 use crate::site::{InputSender, Site};
 use crate::worker::StoreWorker;
@@ -47,26 +48,7 @@ pub struct StoreWorkers {
     board: Arc<OnceLock<Box<dyn Board>>>,
 }
 
-/// The queue of jobs for one store.
-#[derive(Clone, Debug)]
-pub struct Queue {
-    instance: Instance,
-    jobs: mpsc::Sender<Job>,
-    /// As [`Site::inbox_lock`].
-    pub(crate) inbox_lock: Arc<Mutex<()>>,
-}
-
 impl StoreWorkers {
-    /// Reports unreadable states to the node from now on.
-    pub(crate) fn report_to(&self, inputs: &mpsc::Sender<Input>) {
-        let _ = self.inputs.set(inputs.downgrade());
-    }
-
-    /// Call it before a service starts.
-    pub fn set_board(&self, board: impl Board + 'static) {
-        let _ = self.board.set(Box::new(board));
-    }
-
     /// Opens every store below `home`, and lists its complete states. Blocks.
     pub fn open(home: &Path) -> Result<(Self, Held), StorageError> {
         let root = home.join(COPIES);
@@ -74,13 +56,16 @@ impl StoreWorkers {
             let path = path.to_owned();
             move |source| StorageError::Io { path, source }
         };
+
         create_durably(&root).map_err(failed(&root))?;
         let path = root.join(".lock");
         let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
+
         let (queues, inputs, board) = Default::default();
         let services = home.join(SERVICES);
         let store_workers =
             Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs, board };
+
         let mut held = Held::new();
         for entry in fs::read_dir(&root).map_err(failed(&root))? {
             let name = entry.map_err(failed(&root))?.file_name();
@@ -91,6 +76,7 @@ impl StoreWorkers {
                 Ok(states) => drop(held.insert(instance.clone(), states.into_iter().collect())),
                 Err(error) => tracing::error!(%instance, %error, "a store cannot be used"),
             }
+
             let queue = store_workers.start(&mut store_workers.all(), worker)?;
             // After a reboot, a btrfs image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
@@ -101,11 +87,22 @@ impl StoreWorkers {
         Ok((store_workers, held))
     }
 
+    /// Reports unreadable states to the node from now on.
+    pub(crate) fn report_to(&self, inputs: &mpsc::Sender<Input>) {
+        let _ = self.inputs.set(inputs.downgrade());
+    }
+
+    /// Call it before a service starts.
+    pub fn set_board(&self, board: impl Board + 'static) {
+        let _ = self.board.set(Box::new(board));
+    }
+
     /// The times at which the states were stored, as inputs for the node. Blocks.
     pub fn dates(&self) -> Vec<Input> {
         let dates = self.queues().into_iter().filter_map(|queue| {
             let states = queue.wait(|worker| worker.storage.dates()).ok()?;
-            let (instance, states) = (queue.instance, List::capped(states.into_iter().rev()));
+            let instance = queue.instance;
+            let states = List::capped(states.into_iter().rev());
             (!states.is_empty()).then_some(Input::Dated { instance, states })
         });
         dates.collect()
@@ -154,6 +151,7 @@ impl StoreWorkers {
         })
     }
 
+    /// Starts the thread of a store, and adds its queue to `all`.
     fn start(
         &self,
         all: &mut BTreeMap<Instance, Queue>,
@@ -162,25 +160,37 @@ impl StoreWorkers {
         let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
         let instance = worker.site.instance.clone();
         let (path, inbox_lock) = (worker.site.folder.clone(), worker.site.inbox_lock.clone());
+
         let lock = self.lock.clone();
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
                 worker.run(job);
             }
+            // The thread shares the lock, so that the stores stay locked until this one is closed.
             drop((worker, lock));
         };
         std::thread::Builder::new()
             .name("hedgerow-copies".to_owned())
             .spawn_boxed(serve)
             .map_err(|source| StorageError::Io { path, source })?;
+
         let queue = Queue { instance: instance.clone(), jobs, inbox_lock };
         all.insert(instance, queue.clone());
         Ok(queue)
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<Instance, Queue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.queues)
     }
+}
+
+/// The queue of jobs for one store.
+#[derive(Clone, Debug)]
+pub struct Queue {
+    instance: Instance,
+    jobs: mpsc::Sender<Job>,
+    /// As [`Site::inbox_lock`].
+    pub(crate) inbox_lock: Arc<Mutex<()>>,
 }
 
 impl Queue {
@@ -220,11 +230,13 @@ impl Queue {
 /// Parses `NAME.ORDINAL`. Other entries of the folder are not stores.
 fn instance_of(name: &str) -> Option<Instance> {
     let (service, ordinal) = name.rsplit_once('.')?;
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
-    let good =
-        service.starts_with(|c: char| c.is_ascii_alphanumeric()) && service.chars().all(plain);
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
+    let is_valid =
+        service.starts_with(|c: char| c.is_ascii_alphanumeric()) && service.chars().all(is_plain);
+
     let instance = Instance { service: Name::capped(service), ordinal: ordinal.parse().ok()? };
-    (good && name == format!("{}.{}", instance.service, instance.ordinal)).then_some(instance)
+    let is_canonical = name == format!("{}.{}", instance.service, instance.ordinal);
+    (is_valid && is_canonical).then_some(instance)
 }
 
 fn lock_with_timeout(file: File) -> io::Result<File> {

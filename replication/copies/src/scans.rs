@@ -61,31 +61,6 @@ pub(crate) struct Scans<'a> {
     pub(crate) read: &'a mut Read<'a>,
 }
 
-/// The result of the scans.
-#[must_use = "the service may be frozen"]
-pub(crate) struct Cut {
-    paused_for: Result<Duration, CaptureFailure>,
-    frozen: Option<Box<dyn Frozen>>,
-}
-
-impl Cut {
-    /// Stores the state if the scans have succeeded. Also returns how long changes were held back.
-    pub(crate) fn store<T>(
-        self,
-        store: impl FnOnce() -> Result<T, CaptureFailure>,
-    ) -> Result<(T, Duration), CaptureFailure> {
-        let Self { paused_for, frozen } = self;
-        let stored = paused_for.and_then(|paused_for| {
-            check_frozen(frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
-            Ok((store()?, paused_for))
-        });
-        if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
-            frozen.thaw();
-        }
-        stored
-    }
-}
-
 impl Scans<'_> {
     /// Reads all changes, and begins the segment `id` behind them, if there is one. With a `freezer` the service is frozen
     /// before that, and stays so. Closes the connection, which also ends a hold.
@@ -99,6 +74,8 @@ impl Scans<'_> {
         Cut { paused_for: self.until_cut(id, end, freezer, &mut frozen), frozen }
     }
 
+    /// The steps of [`Self::run`]. Returns how long changes were held back. `frozen` is also set after an error, so that
+    /// the service can be thawed.
     fn until_cut(
         &mut self,
         id: Option<CkptId>,
@@ -113,23 +90,29 @@ impl Scans<'_> {
             end = self.server.cut(scratch_segment(id.unwrap_or_default())).map_err(failed)?.end;
             self.server.release().map_err(failed)?;
         }
-        let mut before = Duration::MAX;
+
+        let mut took_before = Duration::MAX;
         for _ in 0..OPEN_SCANS_MAX {
             let began = Instant::now();
             self.scan(end, false)?;
             let took = began.elapsed();
+
             // If the service writes faster than this reads, each further scan makes the last one longer.
-            if took < SHORT_SCAN || took >= std::mem::replace(&mut before, took) {
+            if took < SHORT_SCAN || took >= took_before {
                 break;
             }
+            took_before = took;
             let Some(next) = self.server.flush().map_err(failed)?.end else { break };
             end = Some(next);
         }
-        let (_raised, since) = (PriorityGuard::begin(), Instant::now());
+
+        let _raised = PriorityGuard::begin();
+        let since = Instant::now();
         if let Some(freezer) = freezer {
             *frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
             self.flush_all()?;
         }
+
         let end = self.server.hold().map_err(failed)?.end;
         self.scan(end, true)?;
         if let Some(id) = id {
@@ -162,6 +145,33 @@ impl Scans<'_> {
     }
 }
 
+/// The result of the scans.
+#[must_use = "the service may be frozen"]
+pub(crate) struct Cut {
+    paused_for: Result<Duration, CaptureFailure>,
+    frozen: Option<Box<dyn Frozen>>,
+}
+
+impl Cut {
+    /// Stores the state if the scans have succeeded. Also returns how long changes were held back.
+    pub(crate) fn store<T>(
+        self,
+        store: impl FnOnce() -> Result<T, CaptureFailure>,
+    ) -> Result<(T, Duration), CaptureFailure> {
+        let Self { paused_for, frozen } = self;
+        let stored = paused_for.and_then(|paused_for| {
+            check_frozen(frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
+            Ok((store()?, paused_for))
+        });
+
+        if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
+            frozen.thaw();
+        }
+        stored
+    }
+}
+
+/// Refuses a capture whose service was resumed during the last scan.
 pub(crate) fn check_frozen(stayed_frozen: bool) -> Result<(), CaptureFailure> {
     let resumed = || CaptureFailure::Changed("it was resumed while its files were read".to_owned());
     stayed_frozen.then_some(()).ok_or_else(resumed)

@@ -25,10 +25,9 @@ use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::path::RelPath;
 use hedgerow_volume::volume::Volume;
 
-use super::in_place::InPlace;
 use crate::disk::is_nearly_full;
 use crate::error::StorageError;
-use crate::in_place::VolumeState;
+use crate::in_place::{InPlace, VolumeState};
 use crate::kept::pins::Pin;
 use crate::kept::{Catalog, NEWEST_KEPT};
 use crate::layout::STATES;
@@ -73,6 +72,7 @@ impl Storage {
         self.in_place().into_volume()
     }
 
+    /// Call it before each job of the store.
     pub(crate) fn begin_job(&mut self) {
         // Another program may have moved or replaced the folder since the last job.
         self.volume_state.is_attached = false;
@@ -136,7 +136,7 @@ impl Storage {
         Ok(self.in_place().kept_root(id)?.map(|_| (ckpt(id), self.catalog.pins.add(id))))
     }
 
-    /// The complete states, oldest first, without the [undo states](super::undo).
+    /// The complete states, oldest first, without the [undo states](crate::worker::undo).
     pub(crate) fn stored_states(&mut self) -> Result<Vec<CheckpointId>, StorageError> {
         let all = self.all_states()?.into_iter();
         let catalog = LazyCell::new(|| self.catalog.undo_list());
@@ -146,7 +146,7 @@ impl Storage {
     /// The complete states of both kinds, oldest first.
     pub(crate) fn all_states(&mut self) -> Result<Vec<CheckpointId>, StorageError> {
         let mut all: BTreeSet<_> =
-            self.manifests.store()?.states(STATES).iter().map(|it| it.ckpt).collect();
+            self.manifests.store()?.states(STATES).iter().map(|state| state.ckpt).collect();
         all.extend(self.in_place().kept_ids()?);
         Ok(all.into_iter().map(to_checkpoint_id).collect())
     }
@@ -178,19 +178,6 @@ impl Storage {
         states.filter_map(date).collect()
     }
 
-    /// Discards the states whose manifests cannot be read. Otherwise they would block garbage collection.
-    fn discard_unreadable(&mut self) -> Result<(), StorageError> {
-        for id in
-            self.manifests.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt))
-        {
-            let read = self.manifests.store()?.manifest(STATES, ckpt(id));
-            if read.is_err_and(|error| error.is_loss()) {
-                self.discard_damaged(id)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Reads the newest state, and [discards](Self::discard_damaged) it if it is damaged.
     pub fn check_newest(&mut self) {
         let newest = self.stored_states().map(|mut all| all.pop());
@@ -205,19 +192,16 @@ impl Storage {
         if let Some(root) = self.in_place().kept_root(id)? {
             return self.in_place().discard_damaged_root(id, &root);
         }
+
         // Files that are unchanged since the last capture must be read again.
         self.manifests.previous = None;
         let was_there = self.stored_states()?.contains(&id);
-        let lost: Vec<CheckpointId> = self
-            .manifests
-            .store()?
-            .condemn(STATES, ckpt(id))?
-            .into_iter()
-            .map(to_checkpoint_id)
-            .collect();
+        let condemned = self.manifests.store()?.condemn(STATES, ckpt(id))?;
+        let lost: Vec<CheckpointId> = condemned.into_iter().map(to_checkpoint_id).collect();
         if lost.is_empty() {
             return Ok(());
         }
+
         // A late caller may ask for a state that was removed long ago.
         if was_there {
             tracing::error!(instance = %self.site.instance, ?lost, "states here cannot be read: check the disk");
@@ -231,9 +215,7 @@ impl Storage {
         let lost = self.catalog.newest_lost.filter(|id| id.epoch == epoch);
         lost.is_some() && self.stored_states().unwrap_or_default().pop() < lost
     }
-}
 
-impl Storage {
     /// Removes all states but these, and those that the catalogue keeps anyway.
     pub(crate) fn keep_only(&mut self, states: &[CheckpointId]) -> Result<(), StorageError> {
         let kept = states.iter().copied().chain(self.catalog.full_state()).chain(self.undo_ids()?);
@@ -253,6 +235,18 @@ impl Storage {
         trimmed
     }
 
+    /// Discards the states whose manifests cannot be read. Otherwise they would block garbage collection.
+    fn discard_unreadable(&mut self) -> Result<(), StorageError> {
+        for state in self.manifests.store()?.states(STATES) {
+            let id = to_checkpoint_id(state.ckpt);
+            let read = self.manifests.store()?.manifest(STATES, ckpt(id));
+            if read.is_err_and(|error| error.is_loss()) {
+                self.discard_damaged(id)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Drops the states of both kinds that are neither `pinned` nor among the newest. The store alone would keep its
     /// newest manifests forever.
     pub(crate) fn keep_in_place(
@@ -264,20 +258,21 @@ impl Storage {
         if roots.is_empty() {
             return Ok(());
         }
+
         let all = self.all_states()?.into_iter().map(ckpt);
         let old = all.rev().skip(if is_full { 1 } else { NEWEST_KEPT });
         let (old_roots, old_manifests): (Vec<_>, Vec<_>) =
             old.filter(|id| !pinned.contains(id)).partition(|id| roots.contains(id));
-        if old_roots.len() == roots.len()
-            && !self.site.is_live()
-            && self.in_place().volume_index()?.target().is_none()
-        {
+
+        let is_volume_outdated = old_roots.len() == roots.len() && !self.site.is_live();
+        if is_volume_outdated && self.in_place().volume_index()?.target().is_none() {
             // The service has returned to manifests.
             return self.in_place().remove_volume();
         }
         if !old_roots.is_empty() {
             self.in_place().volume_index()?.drop_states(&old_roots)?;
         }
+
         let store = self.manifests.store()?;
         if !old_manifests.is_empty() && old_manifests.len() == store.states(STATES).len() {
             store.forget(STATES)?;
@@ -291,6 +286,7 @@ impl Storage {
         self.in_place().remove_volume()?;
         self.manifests.store()?.forget(STATES)?;
         self.manifests.store = None;
+
         match fs::remove_dir_all(&self.site.folder) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
                 Err(StorageError::Io { path: self.site.folder.clone(), source })

@@ -1,5 +1,7 @@
-//! One capture of an ordinary folder: read it while the service runs, freeze the service, read again what may have changed,
-//! let the service continue, and only then wait for the disk.
+//! Captures a state: in place, [with the write log](logged), or by reading an ordinary folder.
+//!
+//! The steps for an ordinary folder: read it while the service runs, freeze the service, read again what may have
+//! changed, let the service continue, and only then wait for the disk.
 //!
 //! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own thread
 //! takes no part, since it must keep forwarding extensions of the lease.
@@ -57,14 +59,16 @@ fn by_any_engine(
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let mark = mark_of(service, id.epoch)?;
+
     // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
     // that it lacks.
     if let Some(server) = storage.site.log_folder().control().map_err(CaptureFailure::FileServer)? {
-        return match storage.choose_in_place(&mark.state, Some(&server), freezer)? {
-            true => in_place(storage, Some(server), (id, skip_if), last.then_some(freezer)),
-            false => logged::capture(storage, server, (id, skip_if), last, freezer),
-        };
+        if storage.choose_in_place(&mark.state, Some(&server), freezer)? {
+            return in_place(storage, Some(server), (id, skip_if), last.then_some(freezer));
+        }
+        return logged::capture(storage, server, (id, skip_if), last, freezer);
     }
+
     if links::is_served(service) {
         return Err(CaptureFailure::FileServer(std::io::Error::other("it has ended")));
     }
@@ -94,6 +98,92 @@ fn in_place(
     }
 }
 
+/// Captures the ordinary folder `root` as a manifest. The service is frozen only for the second of two scans.
+fn by_reading(
+    storage: &mut Storage,
+    root: &Path,
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
+    let (store, kept) = storage.manifests.parts()?;
+    let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
+        Some(tracked) => kept.insert(Tracked { scanned: None, ..tracked }),
+        None => kept.insert(Tracked {
+            folder: TrackedFolder::without_links(root, page_bytes(), true)?,
+            state: None,
+            scanned: None,
+        }),
+    };
+
+    let folder = &mut tracked.folder;
+    let known = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
+    let may_skip = known.is_some() && !last && !freezer.writes_state();
+    if let Some(state) = known.filter(|_| may_skip && folder.is_unchanged()) {
+        return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
+    }
+
+    let mut draft = store.begin(STATES)?;
+    let began = Instant::now();
+    let ready = scan(folder, &mut draft, freezer, false);
+
+    let raised = PriorityGuard::begin();
+    // After this point, every error leaves chunks behind that were never stored.
+    let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
+    let frozen = frozen.inspect_err(|_| folder.doubt())?;
+    let since = Instant::now();
+    let read = scan(folder, &mut draft, freezer, true);
+    if may_skip && read.is_ok() {
+        folder.rest(wall_ns(), || freezer.shared_mappings());
+    }
+
+    let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
+    let thaw = || frozen.iter().for_each(|frozen| frozen.thaw());
+    if !last || read.is_err() || !stayed_frozen {
+        thaw();
+    }
+    drop(raised);
+    let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
+    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+
+    let stored = read.and_then(|()| {
+        check_consistent(folder.report(), stayed_frozen)?;
+        if let Some(state) = known.filter(|_| !folder.has_changed()) {
+            return Ok((state.clone(), true));
+        }
+        let ancestor = tracked.state.as_ref().map(SealedManifest::hash);
+        let state = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
+        let _durable = draft.commit(&state)?;
+        Ok((state, false))
+    });
+
+    match stored {
+        Ok((state, unchanged)) => {
+            if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
+                thaw();
+            }
+
+            let bytes = state_bytes(&state);
+            let size = StateSize::of(&state);
+            let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
+            let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
+            // `stood_us` is how long the service was paused. Benchmarks read this log field.
+            tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
+
+            tracked.state = Some(state);
+            if !unchanged {
+                storage.check_for_loss(id, size);
+            }
+            Ok(Capture { bytes, stood_ms: paused_ms, unchanged })
+        }
+        Err(error) => {
+            thaw();
+            folder.doubt();
+            Err(error)
+        }
+    }
+}
+
 /// Opens the folder that a capture under `epoch` would read. That is never the mount of a file server, which ignores
 /// `syncfs`.
 pub fn open_present(storage: &Storage, epoch: Epoch) -> Result<Folder, CaptureFailure> {
@@ -113,97 +203,24 @@ pub(crate) fn capture_at_rest(
 ) -> Result<SealedManifest, CaptureFailure> {
     let (store, kept) = storage.manifests.parts()?;
     // The service is down meanwhile, so files that the last capture knows are not read again.
-    let (mut folder, was_tracked) = match kept.take().filter(|it| it.folder.is_at(root)) {
+    let (mut folder, was_tracked) = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
         Some(tracked) => (tracked.folder, true),
         None => (TrackedFolder::without_links(root, page_bytes(), false)?, false),
     };
-    let (mut draft, open) = (store.begin(STATES)?, OpenFiles::none());
+
+    let mut draft = store.begin(STATES)?;
+    let open = OpenFiles::none();
     folder.doubt();
     folder.scan(Scan { now_ns: wall_ns(), open: &open, still: true, full: false }, &mut draft)?;
     check_consistent(folder.report(), true)?;
+
     let state = name(&folder.seal(ckpt(CheckpointId::default()), Layer::Instance, None)?)?;
     let _durable = draft.commit(&state)?;
+
     // This state may be gone by the next capture.
     folder.doubt();
     *kept = was_tracked.then_some(Tracked { folder, state: None, scanned: None });
     Ok(state)
-}
-
-fn by_reading(
-    storage: &mut Storage,
-    root: &Path,
-    (id, skip_if): (CheckpointId, Option<CheckpointId>),
-    last: bool,
-    freezer: &dyn Freezer,
-) -> Result<Capture, CaptureFailure> {
-    let (store, kept) = storage.manifests.parts()?;
-    let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
-        Some(tracked) => kept.insert(Tracked { scanned: None, ..tracked }),
-        None => kept.insert(Tracked {
-            folder: TrackedFolder::without_links(root, page_bytes(), true)?,
-            state: None,
-            scanned: None,
-        }),
-    };
-    let folder = &mut tracked.folder;
-    let known = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
-    let may_skip = known.is_some() && !last && !freezer.writes_state();
-    if let Some(state) = known.filter(|_| may_skip && folder.is_unchanged()) {
-        return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
-    }
-    let mut draft = store.begin(STATES)?;
-    let began = Instant::now();
-    let ready = scan(folder, &mut draft, freezer, false);
-    let raised = PriorityGuard::begin();
-    // After this point, every error leaves chunks behind that were never stored.
-    let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
-    let frozen = frozen.inspect_err(|_| folder.doubt())?;
-    let since = Instant::now();
-    let read = scan(folder, &mut draft, freezer, true);
-    if may_skip && read.is_ok() {
-        folder.rest(wall_ns(), || freezer.shared_mappings());
-    }
-    let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
-    let thaw = || frozen.iter().for_each(|frozen| frozen.thaw());
-    if !last || read.is_err() || !stayed_frozen {
-        thaw();
-    }
-    drop(raised);
-    let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
-    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
-    let stored = read.and_then(|()| {
-        check_consistent(folder.report(), stayed_frozen)?;
-        if let Some(state) = known.filter(|_| !folder.has_changed()) {
-            return Ok((state.clone(), true));
-        }
-        let ancestor = tracked.state.as_ref().map(SealedManifest::hash);
-        let state = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
-        let _durable = draft.commit(&state)?;
-        Ok((state, false))
-    });
-    match stored {
-        Ok((state, unchanged)) => {
-            if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
-                thaw();
-            }
-            let bytes = state_bytes(&state);
-            let size = StateSize::of(&state);
-            let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
-            let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
-            // `stood_us` is how long the service was paused. Benchmarks read this log field.
-            tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
-            tracked.state = Some(state);
-            if !unchanged {
-                storage.check_for_loss(id, size);
-            }
-            Ok(Capture { bytes, stood_ms: paused_ms, unchanged })
-        }
-        Err(error) => {
-            thaw();
-            folder.doubt();
-            Err(error)
-        }
-    }
 }
 
 /// The mark of the state folder, if the service runs in that folder under `epoch`.

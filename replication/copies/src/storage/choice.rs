@@ -22,21 +22,24 @@ impl Storage {
         let failed = CaptureFailure::FileServer;
         let unguarded_since = self.volume_state.unguarded_since.take();
         let is_live = self.in_place().is_live_at(state)?;
+
         let is_in_place = match server {
             Some(server) if is_live => server.can_guard().map_err(failed)?,
             Some(server) => {
                 let newest = self.stored_states()?.pop().unwrap_or_default();
                 let continues = self.in_place().kept_root(newest)?.is_some();
-                (continues || self.is_known_to_all && self.site.may_migrate())
-                    && self.site.can_adopt(state, server).map_err(failed)?
+                let is_allowed = continues || (self.is_known_to_all && self.site.may_migrate());
+                is_allowed && self.site.can_adopt(state, server).map_err(failed)?
             }
             None => {
                 // A single board makes no states while the service runs.
                 let Self { has_log, is_known_to_all, .. } = *self;
-                (is_live || has_log && is_known_to_all && self.site.suits_at_rest(state))
-                    && self.is_at_rest(freezer, unguarded_since)?
+                let is_allowed =
+                    is_live || (has_log && is_known_to_all && self.site.suits_at_rest(state));
+                is_allowed && self.is_at_rest(freezer, unguarded_since)?
             }
         };
+
         if !(is_live && is_in_place) {
             self.in_place().leave_live_folder()?;
         }
@@ -58,6 +61,7 @@ impl Storage {
         if self.in_place().is_live_at(state)? {
             return Ok(true);
         }
+
         let adopts = is_known_to_all
             && match self.site.log_folder().control().map_err(failed)? {
                 Some(server) => {
@@ -66,6 +70,7 @@ impl Storage {
                 }
                 None => self.site.suits_at_rest(state),
             };
+
         if adopts {
             self.in_place().leave_live_folder()?;
             self.manifests.previous = None;
@@ -85,10 +90,11 @@ impl Storage {
             return Ok(true);
         };
         frozen.thaw();
+
         self.volume_state.unguarded_since = since.or_else(|| Some(Instant::now()));
-        match since.is_some_and(|it| it.elapsed() >= UNGUARDED_AFTER) {
-            true => Ok(false),
-            false => Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted)),
+        if since.is_some_and(|since| since.elapsed() >= UNGUARDED_AFTER) {
+            return Ok(false);
         }
+        Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted))
     }
 }

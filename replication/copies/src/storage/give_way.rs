@@ -69,6 +69,7 @@ pub fn reclaim_space_for_plain_services(data_folder: &Path) {
         is_plain
             && links::started_in(service).is_some_and(|state| device(&state) == device(&stores))
     };
+
     let mut services = fs::read_dir(data_folder.join(SERVICES)).into_iter().flatten().flatten();
     let volumes = Neighbours::in_folder(&stores, &stores);
     if services.any(|service| writes_here(&service.path()))
@@ -88,6 +89,7 @@ impl Storage {
         if is_nearly_full(self.site.folder()) || lacks_space(self.site.folder(), next) {
             self.catalog.report_lack_of_space();
         }
+
         // The periodic check logs errors.
         let _ = self.check_history();
     }
@@ -95,15 +97,16 @@ impl Storage {
     /// Tells the node if the default history takes too much space.
     pub fn check_history(&mut self) -> Result<(), StorageError> {
         let began = Instant::now();
-        if self.catalog.history != History::Unasked
-            || self.next_history_check > Some(began)
-            || !self.site.folder().exists()
-        {
+        let is_default = self.catalog.history == History::Unasked;
+        let is_too_early = self.next_history_check > Some(began);
+        if !is_default || is_too_early || !self.site.folder().exists() {
             return Ok(());
         }
+
         let excess = self.excess_percent();
         let pause = CHECK_INTERVAL_MIN.max(began.elapsed() * PAUSE_FACTOR);
         self.next_history_check = Some(began + pause);
+
         if let excess_percent @ 1.. = excess? {
             self.site.report(Input::HistoryTooLarge {
                 instance: self.site.instance.clone(),
@@ -126,6 +129,7 @@ impl Storage {
         Ok(has_any)
     }
 
+    /// The part of the default history that should go.
     fn excess_percent(&mut self) -> Result<u8, StorageError> {
         let all = self.stored_states()?;
         let Some(newest) = all.last().filter(|_| all.len() > NEWEST_KEPT) else { return Ok(0) };
@@ -133,12 +137,14 @@ impl Storage {
             // Each removal of a state reads all manifests that stay.
             return Ok(100);
         }
+
         let mut in_place = self.in_place();
         let volume = in_place.volume_index()?;
         if volume.target().is_some() {
             // Limbo also has the new files of a transfer.
             return Ok(0);
         }
+
         let space = volume.space()?;
         Ok(excess_percent(space.limbo_bytes + space.pack_bytes, space.free_bytes))
     }
@@ -153,10 +159,12 @@ impl Storage {
     ) -> Result<(), StorageError> {
         self.catalog.update_days = days;
         let all = self.repaired_undo_list()?.states;
-        let most = match is_nearly_full(self.site.folder()) {
-            true => all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX),
-            false => UNDO_STATES_MAX,
+        let kept_max = if is_nearly_full(self.site.folder()) {
+            all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX)
+        } else {
+            UNDO_STATES_MAX
         };
+
         let mut kept = Vec::new();
         for mut state in all.into_iter().rev() {
             state.age_s = state.age_s.saturating_add(elapsed_s);
@@ -164,8 +172,9 @@ impl Storage {
             if !is_in_place && self.manifests.store()?.durable(STATES, ckpt(state.id)).is_none() {
                 continue;
             }
+
             let is_read = self.catalog.pins.states().any(|id| id == state.id);
-            if is_read || kept.len() < most && !state.time_left(days).is_zero() {
+            if is_read || (kept.len() < kept_max && !state.time_left(days).is_zero()) {
                 kept.insert(0, state);
             } else if Some(state.id) != base && is_in_place {
                 self.volume()?.drop_states(&[ckpt(state.id)])?;
@@ -173,6 +182,7 @@ impl Storage {
                 self.manifests.store()?.discard(STATES, ckpt(state.id))?;
             }
         }
+
         self.change_undo_list(|catalog| {
             catalog.states = kept;
             catalog.fault.take_if(|_| days == 0);
@@ -219,12 +229,14 @@ impl Storage {
             return false;
         };
         let Some((newest, root)) = volume.kept().last_key_value() else { return false };
+
         let mut given =
             volume.kept().keys().map(|id| to_checkpoint_id(*id)).filter(|id| id.is_given());
         if given.any(|id| self.catalog.undo_list().find(id).is_none()) {
             // An order is about to start from this upload.
             return false;
         }
+
         if !self.site.is_live() {
             return root == volume.head();
         }
@@ -277,6 +289,7 @@ impl Storage {
                 self.volume()?.collect()?;
             }
         }
+
         Neighbours::around(self.site.folder()).evict(lacking_bytes(self.site.folder(), bytes));
         Ok(!lacks_space(self.site.folder(), bytes))
     }
@@ -285,7 +298,7 @@ impl Storage {
     fn least_needed(&mut self, newest: CkptId) -> Result<Vec<Entry<CkptId>>, StorageError> {
         let older = self.volume()?.kept().iter().filter(|(id, _)| **id != newest);
         let sizes: Vec<_> =
-            older.map(|(id, root)| (*id, root.totals().map_or(0, |it| it.bytes))).collect();
+            older.map(|(id, root)| (*id, root.totals().map_or(0, |totals| totals.bytes))).collect();
 
         let mut entries = self.catalog.entries(sizes.into_iter());
         entries.sort_by_key(|entry| (entry.reason, entry.expiry, entry.data));

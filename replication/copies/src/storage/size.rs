@@ -29,11 +29,13 @@ impl Storage {
         }
     }
 
+    /// Compares the new state with the one before, and updates the note of the protected state.
     fn compare(&mut self, id: CheckpointId, now: StateSize) -> Result<(), StorageError> {
         let before = match self.catalog.size.replace((id, now)) {
             Some(before) => Some(before),
             None => self.size_before(id)?,
         };
+
         let path = self.site.folder().join(emptied::NOTE);
         let failed = |source| StorageError::Io { path: path.clone(), source };
         let mut kept = emptied::read(self.site.folder());
@@ -42,6 +44,7 @@ impl Storage {
             fs::remove_file(&path).map_err(failed)?;
             kept = None;
         }
+
         let Some((full, had)) = before.filter(|(_, had)| had.lost_most(now)) else { return Ok(()) };
         // Files that a service writes after a total loss do not replace the protected state.
         if let Some(kept) = kept.filter(|kept| !had.is_as_large_as(kept.had))
@@ -49,6 +52,7 @@ impl Storage {
         {
             return Ok(());
         }
+
         let text = serde_json::to_vec(&FullState { id: full, had, left: now });
         write_durably(&path, &text.map_err(|error| failed(error.into()))?).map_err(failed)?;
         self.site.report(Input::Emptied { instance: self.site.instance.clone(), state: full });
@@ -71,23 +75,26 @@ impl Storage {
     ) -> Result<Option<(CheckpointId, StateSize)>, StorageError> {
         let before = self.stored_states()?.into_iter().rfind(|other| *other < id);
         let Some(before) = before else { return Ok(None) };
-        Ok(self.state(before).and_then(|it| it.size()).ok().map(|size| (before, size)))
+        Ok(self.state(before).and_then(|state| state.size()).ok().map(|size| (before, size)))
     }
 
     /// What a takeover would still write: the newest state, unless plain files have it, and the log after it.
     pub fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
+
         let root = self.in_place().kept_root(id).ok().flatten();
         let is_renamed = root.is_some()
             && self.volume_state.state.as_ref().is_none_or(|state| self.site.can_be_live(state));
         let written = if is_renamed { all } else { Space::default() };
+
         let inbox = self.site.log_folder().inbox();
         let log = log_bytes(&inbox, ckpt(id));
         let (changed, cut) = root.map_or((0, 0), |root| {
             let size_of = |path: &[u8]| Some(root.node(root.resolve(path).ok()??).ok()??.size);
             replaced_bytes(&inbox, ckpt(id), log, &size_of)
         });
+
         // A fold stages each changed chunk. It keeps the old bytes of changed and of cut chunks for the state.
         let folded = changed.min(all.bytes) + changed.saturating_add(cut).min(all.bytes);
         Space {
@@ -121,6 +128,7 @@ fn replaced_bytes(
     let (mut chunks, mut created) = (BTreeSet::new(), BTreeSet::new());
     let (mut cut, mut holes) = (BTreeMap::new(), 0_u64);
     let (mut read, mut last) = (0_u64, 0);
+
     let ended = for_each_change(inbox, state, None, |at, change| {
         read += at.offset.saturating_sub(std::mem::replace(&mut last, at.offset));
         match change {
@@ -131,8 +139,8 @@ fn replaced_bytes(
                 chunks.extend((offset / CHUNK..end).map(|index| (inode, index)));
             }
             Change::Resize { path, inode, size, .. } if !created.contains(&inode) => {
-                let most: &mut u64 = cut.entry(inode).or_default();
-                *most = size_of(path).unwrap_or(0).saturating_sub(size).max(*most);
+                let cut_max: &mut u64 = cut.entry(inode).or_default();
+                *cut_max = size_of(path).unwrap_or(0).saturating_sub(size).max(*cut_max);
             }
             Change::Hole { inode, length, .. } if !created.contains(&inode) => {
                 holes = holes.saturating_add(length);
@@ -141,8 +149,11 @@ fn replaced_bytes(
         }
         Ok(())
     });
+
+    // The rest of a long log is assumed to change chunks at the rate of the sample.
     let count = chunks.len() as u64;
-    let count = if matches!(ended, Err(None)) { count * log_bytes.max(read) / read } else { count };
+    let is_sample = matches!(ended, Err(None));
+    let count = if is_sample { count * log_bytes.max(read) / read } else { count };
     (count * CHUNK, cut.into_values().fold(holes, u64::saturating_add))
 }
 

@@ -28,6 +28,7 @@ const STEP_BYTES_MAX: u64 = 48 << 20;
 /// How long one of these syncs should take. The fsyncs of other services may wait for it.
 const SYNC_GOAL: Duration = Duration::from_millis(200);
 
+/// What one fetch remembers between its jobs.
 pub(super) struct Session {
     id: CheckpointId,
     /// The index that the roots of this fetch are in.
@@ -66,10 +67,11 @@ impl Session {
         if self.folds_from.is_some() && !worker.may_fold(self.id) {
             return Err(FetchError::Interrupted);
         }
+
         let volume = worker.storage.volume()?;
         let trees = self.trees.get_or_insert_with(|| volume.trees().clone());
         let is_same = trees.is_same(volume.trees())
-            && self.folds_from.as_ref().is_none_or(|it| it == volume.head());
+            && self.folds_from.as_ref().is_none_or(|head| head == volume.head());
         is_same.then_some(()).ok_or(FetchError::Interrupted)
     }
 
@@ -80,39 +82,46 @@ impl Session {
         target: Root,
         demand: Demand,
     ) -> Result<bool, FetchError> {
-        let (stored, inbox) = (worker.storage.stored_states()?, worker.site.log_folder().inbox());
+        let stored = worker.storage.stored_states()?;
+        let inbox = worker.site.log_folder().inbox();
+
         let is_beside = worker.storage.keeps_beside(self.id)?;
         if is_beside
             && let Some(bytes) = worker.storage.lacks_space_beside(&target, demand.chunks)?
         {
-            return Err(FetchError::DoesNotFit(format!(
-                "{} MB, and fewer",
-                bytes.div_ceil(1_000_000)
-            )));
+            let lack = format!("{} MB, and fewer", bytes.div_ceil(1_000_000));
+            return Err(FetchError::DoesNotFit(lack));
         }
+
         let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
         if folds && space::must_give_up(worker, ckpt(self.id), &target, demand)? {
             worker.make_private(self.id, &target)?;
             space::give_up(worker, ckpt(self.id), &target)?;
-            return Err(FetchError::Repaired(
-                "the outdated copy here has given up its space".to_owned(),
-            ));
+            let what = "the outdated copy here has given up its space";
+            return Err(FetchError::Repaired(what.to_owned()));
         }
+
         self.target = target;
         self.demand = if folds { demand } else { Demand::default() };
         self.check_volume(worker)?;
-        let (is_live, volume) = (worker.site.is_live(), worker.storage.volume()?);
+        let is_live = worker.site.is_live();
+        let volume = worker.storage.volume()?;
         self.folds_from = folds.then(|| volume.head().clone());
+
         // A stored target also saves the next attempt from fetching the index again.
         let is_large = demand.added_bytes >= STEP_BYTES_MIN;
-        if folds && !is_live && (is_large || demand.appended_bytes >= APPENDED_BYTES_MIN) {
+        let has_long_appends = demand.appended_bytes >= APPENDED_BYTES_MIN;
+        if folds && !is_live && (is_large || has_long_appends) {
             volume.aim(&self.target)?;
         }
+
+        // The received log after an earlier state may supply chunks, which then need no transfer.
         let mut earlier = stored.iter().rev().filter(|id| **id < self.id).map(|id| ckpt(*id));
         let base = earlier.find_map(|id| Some((id, volume.kept().get(&id)?)));
         self.tail = base.filter(|_| folds && demand.chunks > 0).and_then(|(from, base)| {
             Tail::read(volume.trees(), base, &inbox, from, Some(ckpt(self.id))).ok()
         });
+
         if folds && is_large {
             check_space(worker, demand)?;
         }
@@ -130,6 +139,7 @@ impl Session {
             Some(_) => volume.lacking(&self.target, from, BATCH_CHUNKS)?,
             None => volume.lacking_to_keep(&self.target, from, BATCH_CHUNKS)?,
         };
+
         if let Some(tail) = &mut self.tail {
             match tail.stage_for(volume, &self.target, chunks.clone()) {
                 Ok(rest) => chunks = rest,
@@ -137,6 +147,7 @@ impl Session {
                 Err(_) => self.tail = None,
             }
         }
+
         // After a migration, the states with manifests have most chunks.
         let (mut found, mut lacking) = (Vec::new(), Vec::new());
         let store = worker.storage.manifests.store()?.chunks(STATES);
@@ -147,16 +158,19 @@ impl Session {
             }
         }
         drop(store);
+
         self.put(worker, found)?;
         Ok((lacking, next))
     }
 
+    /// Checks chunks, and writes them to the stage or to the packs.
     pub(super) fn put(
         &mut self,
         worker: &mut StoreWorker,
         chunks: Vec<(&Chunk, Vec<u8>)>,
     ) -> Result<(), FetchError> {
-        let (volume, mut packed_bytes) = (worker.storage.volume()?, 0);
+        let volume = worker.storage.volume()?;
+        let mut packed_bytes = 0;
         for (chunk, bytes) in chunks {
             if self.folds_from.is_some() {
                 volume.put_checked(chunk, &bytes)?;
@@ -166,6 +180,7 @@ impl Session {
                 return Err(Error::bad_peer("a chunk has the wrong length or content").into());
             }
         }
+
         self.write_back(worker, packed_bytes)
     }
 
@@ -181,10 +196,12 @@ impl Session {
         if bytes < self.step_bytes || volume.head().is_empty() {
             return Ok(());
         }
+
         let began = Instant::now();
         volume.save()?;
         let step = if began.elapsed() < SYNC_GOAL { bytes + bytes / 4 } else { bytes / 2 };
-        (self.step_bytes, self.unsaved_bytes) = (step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX), 0);
+        self.step_bytes = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        self.unsaved_bytes = 0;
         worker.storage.check_free_space();
         Ok(())
     }
@@ -198,10 +215,12 @@ impl Session {
         }
         worker.storage.in_place().before_keep()?;
         self.check_volume(worker)?;
+
         let (volume, id) = (worker.storage.volume()?, ckpt(self.id));
         if !folds {
             return Ok(volume.keep_as(id, &self.target)?);
         }
+
         if volume.undo_fits(&self.target)? {
             volume.fold_and_keep(&self.target, id)?;
         } else {
@@ -218,6 +237,7 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     if demand.added_bytes <= free.bytes && demand.added_entries <= free.inodes {
         return Ok(());
     }
+
     // What earlier attempts have staged is in limbo.
     let space = worker.storage.volume()?.space()?;
     let needed = demand.added_bytes.saturating_sub(space.limbo_bytes);
@@ -228,6 +248,7 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
+
     space::reclaim_space(worker, demand)?;
     space::note_lack(worker);
     worker.storage.catalog.report_lack_of_space();
@@ -238,17 +259,18 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
 /// Then older states [give way](space::reclaim_space) to what the fetch has tried to stage.
 pub(super) fn free_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
     let private = std::fs::read_dir(home(worker.site.folder()).join(FOLDER));
-    if private.is_ok_and(|mut names| names.next().is_none())
-        && worker.storage.all_states()?.is_empty()
-    {
+    let is_folder_empty = private.is_ok_and(|mut names| names.next().is_none());
+    if is_folder_empty && worker.storage.all_states()?.is_empty() {
         worker.storage.in_place().remove_volume()?;
         return space::reclaim_space(worker, demand);
     }
+
     let volume = worker.storage.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
     if freed.is_ok() {
         space::reclaim_space(worker, demand)?;
     }
+
     space::note_lack(worker);
     worker.storage.catalog.report_lack_of_space();
     Ok(freed?)
@@ -268,6 +290,7 @@ pub(super) fn repair(worker: &mut StoreWorker) -> Result<(), FetchError> {
     if !worker.site.has_volume() {
         return Ok(());
     }
+
     worker.storage.in_place().check_index()?;
     if worker.site.is_live() {
         return Ok(worker.storage.in_place().catch_up()?);

@@ -26,22 +26,28 @@ pub(super) fn capture(
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
-    let (began, log) = (Instant::now(), storage.site.log_folder());
+    let began = Instant::now();
+    let log = storage.site.log_folder();
     let root = links::started_in(&storage.site.service).unwrap_or_default();
     let backing = server.backing().map_err(CaptureFailure::FileServer)?;
     let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
+
     let (store, kept) = storage.manifests.parts()?;
-    let Tracked { folder, state, scanned } = match kept.take().filter(|it| it.scanned.is_some()) {
+    let resumable = kept.take().filter(|tracked| tracked.scanned.is_some());
+    let Tracked { folder, state, scanned } = match resumable {
         Some(tracked) => kept.insert(tracked),
         None => {
             let folder = TrackedFolder::beneath(&backing, &root, page_bytes())?;
             kept.insert(Tracked { folder, state: None, scanned: None })
         }
     };
+
+    // If the segment after the known state is still empty, nothing has changed since that state.
     let known = state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
     if let Some(state) = known.filter(|state| !last && end == Some(Position::of(state.ckpt))) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
+
     let mut draft = store.begin(STATES)?;
     let mut read = |touched: Option<&Touched>, is_held| {
         folder.scan_logged(&backing, touched, is_held, &mut draft).map_err(CaptureFailure::from)
@@ -54,6 +60,7 @@ pub(super) fn capture(
         let _durable = draft.commit(&sealed)?;
         Ok(sealed)
     });
+
     let (sealed, paused_for) = stored.inspect_err(|_| folder.doubt())?;
     *state = Some(sealed.clone());
     finish(storage, &State::Listed(sealed), began, paused_for)
@@ -76,10 +83,12 @@ pub(crate) fn finish(
         all_us,
         "captured by the log"
     );
+
     storage.check_for_loss(id, size);
     // This state includes the whole log that the board received as a standby. After an error, the next capture removes
     // that log.
     let _ = log::remove_before(&storage.site.log_folder().inbox(), ckpt(id));
+
     let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
     Ok(Capture { bytes, stood_ms: paused_ms, unchanged: false })
 }
