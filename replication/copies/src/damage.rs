@@ -77,9 +77,9 @@ pub struct Step {
     pub left_bytes: u64,
     /// The size of the data in place.
     pub volume_bytes: u64,
-    /// Damage for [`StoreWorker::repair_chunks`].
+    /// Damage for [`Storage::repair_chunks`](crate::storage::Storage::repair_chunks).
     pub chunks: Vec<Chunk>,
-    /// Damage for [`StoreWorker::repair_slice`].
+    /// Damage for [`Storage::repair_slice`](crate::storage::Storage::repair_slice).
     pub damage: Option<Slice>,
     /// None: the pass is complete.
     pub next: Option<Position>,

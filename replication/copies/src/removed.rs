@@ -1,4 +1,4 @@
-//! The data of a removed service that is [set aside](super::aside) on this board, and how it becomes an upload.
+//! The data of a removed service that is [set aside](crate::aside) on this board, and how it becomes an upload.
 //!
 //! The data is only read. So it is still there if the new service never starts from it.
 

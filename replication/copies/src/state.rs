@@ -22,7 +22,7 @@ use crate::state::limit::Limit;
 pub enum State {
     /// A manifest lists it, and the store has its chunks.
     Listed(SealedManifest),
-    /// It is a kept root of the [volume](super::in_place).
+    /// It is a kept root of the [volume](crate::in_place).
     InPlace { id: CheckpointId, root: Root },
 }
 

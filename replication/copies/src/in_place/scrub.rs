@@ -1,4 +1,4 @@
-//! The jobs of a [scrub](crate::scrub) for states in place, and the reads that hand damage over to it.
+//! The jobs of a [scrub](crate::storage::scrub) for states in place, and the reads that hand damage over to it.
 //!
 //! A scan takes damaged bytes in a live folder for a change, and the next state then replaces the intact bytes on the
 //! standby. So such a chunk keeps its hash in the head until it is known that no other board has it. A standby waits

@@ -26,7 +26,7 @@ pub(crate) const FILE: &str = "undo-states";
 pub(crate) const SPARE: &str = "undo-states-spare";
 /// The version of a state whose entry was lost.
 pub(crate) const UNKNOWN: Digest16 = Digest16([0; 16]);
-/// The name of the file with [`StoreWorker::writer`].
+/// The name of the file with [`Catalog::writer`](crate::kept::Catalog::writer).
 pub(crate) const WRITER: &str = "writer";
 
 /// The data of a version at its end.

@@ -1,4 +1,4 @@
-//! States in place whose id no capture has made: [undo states](crate::undo) and [uploads](crate::uploads).
+//! States in place whose id no capture has made: [undo states](crate::worker::undo) and [uploads](crate::uploads).
 
 use std::path::Path;
 use std::{fs, io};
