@@ -154,19 +154,19 @@ impl Services {
         let program = installed.map(|installed| Program { installed, application });
         let updates = Updates::start((home, lock), identity, (program, is_gateway), &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;
+
         let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
         let queries = mpsc::channel(QUERIES_MAX);
         let (copies, copied) = Copies::new(stores);
-        let (query_sender, name_conflicts) = (queries.0.clone(), Conflicts::default());
+
+        let query_sender = queries.0.clone();
+        let name_conflicts = Conflicts::default();
         let names = settings.mdns.then(|| {
             let boards = move || board_names(query_sender.clone());
-            names::start(
-                publish::hosts_of(&settings.listen),
-                places,
-                boards,
-                name_conflicts.clone(),
-            )
+            let addresses = publish::hosts_of(&settings.listen);
+            names::start(addresses, places, boards, name_conflicts.clone())
         });
+
         // An operator who sets `memory` has allowed for other programs. The boards of a test must not depend on its computer.
         let with_others = board.memory_bytes == memory_bytes("MemTotal")
             && !settings.listen.iter().any(|address| address.starts_with("/memory/"));
@@ -175,6 +175,7 @@ impl Services {
         let metering = meter
             .start(with_others)
             .map_err(|source| StartError::System { what: "a thread", source })?;
+
         Ok(Self {
             workloads,
             reported,
@@ -245,20 +246,24 @@ impl Services {
         if self.is_gateway {
             return;
         }
+
         self.use_swarm(swarm);
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         #[cfg(feature = "orders")]
         spawn(client.clone().forget_former_identities());
+
         client.host_maps(hosts);
         client.spawn(client.clone().declare_maps(None));
         self.upload_fetcher.start(client.clone());
         self.workloads.read_through(client.reader());
+
         telemetry::start(client.clone(), self.metering.gauge.clone());
         spawn(client.clone().supply_free_cpu());
-        let (gauge, with_others) = (self.metering.gauge.clone(), self.other_memory.is_some());
-        spawn(client.clone().supply_free_capacity(gauge, with_others));
+        let with_others = self.other_memory.is_some();
+        spawn(client.clone().supply_free_capacity(self.metering.gauge.clone(), with_others));
         scaling::start(&client, self.policies.clone());
+
         spawn(client.clone().send_magic_packets(client.switches()));
         spawn(client.clone().replicate_undo_states());
         spawn(client.clone().scrub_monthly());
@@ -306,6 +311,7 @@ impl Services {
                     // Until the next periodic check, a damaged copy would count as protection.
                     self.execute(check, node, swarm);
                 }
+
                 self.copies.before(&mut input, node);
                 (Some(input), false)
             }
@@ -333,6 +339,7 @@ impl Services {
         if self.is_witness && !matches!(effect, Effect::Switch(_)) {
             return super::refusal::refuse(effect, "this member is a witness");
         }
+
         self.sweeper.before(&effect, node);
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
@@ -408,9 +415,9 @@ impl Services {
         node: &Node,
     ) -> Option<Input> {
         self.adopt_stopped_folder(&instance, node, freeze);
-        let (folder, members) = (self.workloads.folder(&instance), node.members());
+        let folder = self.workloads.folder(&instance);
         let freezer = self.workloads.workers().freezer(&instance, freeze);
-        let begun = self.copies.capture(&instance, ids, folder, freeze, freezer, members);
+        let begun = self.copies.capture(&instance, ids, folder, freeze, freezer, node.members());
         Some(Input::Captured { instance, id: ids.0, result: Err(begun.err()?.to_string()) })
     }
 
@@ -517,6 +524,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
         inputs.extend(lineage::first_inputs(&home, &store_workers));
         Ok::<_, StorageError>((store_workers, held, inputs))
     };
+
     let opened = spawn_blocking(open).await;
     let failed = |source| StartError::System { what: "the stores of copies", source };
     opened

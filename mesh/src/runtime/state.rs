@@ -56,6 +56,7 @@ impl State {
             Ok(found) => return Ok((self, found)),
             Err(error) => error.into(),
         };
+
         let replays = matches!(self, Self::Chosen { begin: Begin::From(_), replays_log: true, .. });
         if replays && job.spec.later.log.is_some() && matches!(error, NotRun::Failed(_)) {
             self.prepare(thread, job, None, || ())?;
@@ -74,6 +75,7 @@ impl State {
     ) -> Result<(), NotRun> {
         let folder = job.folder.clone();
         ownership::make(&folder, owner.as_ref())?;
+
         let Some(state) = job.spec.state.as_ref().map(ToString::to_string) else {
             // A later version may have a state.
             if matches!(self, Self::Chosen { .. })
@@ -86,6 +88,7 @@ impl State {
         let Self::Chosen { epoch, begin, replays_log, version, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
+
         let has_log = job.spec.later.log.is_some();
         let is_guarded = super::write_log::is_on(job);
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
@@ -99,6 +102,7 @@ impl State {
                 _ => Ok(begun),
             });
             then();
+
             match begun? {
                 Begun::Ready => {
                     if has_log {
@@ -112,6 +116,7 @@ impl State {
                 Begun::Missing(why) => Err(NotRun::Missing(why)),
             }
         };
+
         let queue = self.queue(job)?;
         drop(self);
         queue.wait(work)??;

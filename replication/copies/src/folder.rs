@@ -60,20 +60,22 @@ impl EpochMarker {
             Ok(None) => return Ok(None),
             Err(source) => return Err(FolderError::Io { path, source }),
         };
-        let text = std::str::from_utf8(&bytes).ok();
-        // The service can write the marker, so the path is validated.
-        let is_inside =
-            |state: &&str| state.split('/').all(|part| !matches!(part, "" | "." | ".."));
-        let mark = text.and_then(|text| {
-            let (epoch, state) = text.strip_prefix("epoch ")?.split_once(" of ")?;
-            let (state, boot) = state.strip_suffix('\n')?.rsplit_once(" in boot ")?;
-            let (state, boot) = (Some(state).filter(is_inside)?.to_owned(), boot.to_owned());
-            Some(Self { epoch: Epoch(epoch.parse().ok()?), state, boot })
-        });
+
+        let mark = std::str::from_utf8(&bytes).ok().and_then(Self::parse);
         if mark.is_none() {
             tracing::error!(path = %path.display(), "this marker file is invalid: is the disk failing?");
         }
         Ok(mark)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (epoch, rest) = text.strip_prefix("epoch ")?.split_once(" of ")?;
+        let (state, boot) = rest.strip_suffix('\n')?.rsplit_once(" in boot ")?;
+        let epoch = Epoch(epoch.parse().ok()?);
+
+        // The service can write the marker, so the path is validated.
+        let is_inside = state.split('/').all(|part| !matches!(part, "" | "." | ".."));
+        is_inside.then(|| Self { epoch, state: state.to_owned(), boot: boot.to_owned() })
     }
 
     pub(crate) fn write(&self, service: &Path) -> Result<(), FolderError> {
@@ -105,9 +107,10 @@ pub fn is_own_folder(service: &Path, link: &Path) -> bool {
         // The folder does not exist yet.
         _ => true,
     };
+
     let is_link = Folder::open(link.parent().unwrap_or(link))
         .and_then(|parent| parent.status(link.file_name().unwrap_or_default()))
-        .is_ok_and(|it| it.is_link());
+        .is_ok_and(|status| status.is_link());
     let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
     is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
 }
@@ -140,6 +143,7 @@ pub(crate) fn restore_options() -> RestoreOptions {
     RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() }
 }
 
+/// Durably removes the marker or a note from the folder of a service, if it is there.
 pub(crate) fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
     let folder = Folder::open(service).map_err(failed(service))?;
     if !folder.has(file) {

@@ -87,10 +87,12 @@ pub enum History {
 
 impl History {
     pub fn of(spec: &ServiceSpec) -> Self {
-        match spec.has_default_history() {
-            true => Self::Unasked,
-            false if spec.later.keep_states == KeepStates::default() => Self::Off,
-            false => Self::Asked,
+        if spec.has_default_history() {
+            Self::Unasked
+        } else if spec.later.keep_states == KeepStates::default() {
+            Self::Off
+        } else {
+            Self::Asked
         }
     }
 }
@@ -129,7 +131,8 @@ impl Catalog {
         &self,
         states: impl Iterator<Item = (CkptId, u64)>,
     ) -> Vec<Entry<CkptId>> {
-        let (undo_list, full_state) = (self.undo_list(), self.full_state());
+        let undo_list = self.undo_list();
+        let full_state = self.full_state();
         let checkpoints =
             fs::read_to_string(home(self.site.folder()).join(CHECKPOINTS)).unwrap_or_default();
 
@@ -193,7 +196,7 @@ impl Catalog {
     /// True also if the catalog cannot be read.
     pub(crate) fn has_undo_states(&self) -> bool {
         !UndoList::try_read(self.site.folder())
-            .is_ok_and(|all| all.states.iter().all(|it| it.is_empty))
+            .is_ok_and(|all| all.states.iter().all(|state| state.is_empty))
     }
 
     /// The version that writes the newest data of this board, and its epoch. None: unknown.

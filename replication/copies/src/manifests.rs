@@ -98,6 +98,7 @@ impl Manifests {
         if was_probed || !self.store.as_ref().is_some_and(Store::is_stopped) {
             return;
         }
+
         if probe(self.site.folder()).is_ok() {
             self.close();
             if let Err(error) = self.make() {
@@ -116,6 +117,7 @@ impl Manifests {
             let disk = OsVfs::new(store_root(folder)).map_err(failed)?;
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
+
         let mut store = match open() {
             Err(StorageError::Store(error)) if !is_caused_by_disk(&error, folder) => {
                 let aside = folder.with_file_name(format!(
@@ -129,6 +131,7 @@ impl Manifests {
                     "the copies of this instance cannot be read: they were moved aside and count as \
                      lost here; check the disk"
                 );
+
                 // The volume does not depend on the store, and a file server may be writing its guard.
                 let states = store_root(folder).join(STATES);
                 let broken = if self.site.has_volume() { &states } else { folder };
@@ -141,6 +144,7 @@ impl Manifests {
             }
             other => other?,
         };
+
         Note::read(folder).remove_damage(&mut store)?;
         for place in &store.report().damaged {
             tracing::error!(instance = %self.site.instance, place, "a part of the copies is corrupt: check the disk");
@@ -168,15 +172,23 @@ pub(crate) fn hide_store_again(site: &Site) -> io::Result<()> {
     if !home(store).join(STORE).exists() || !store.join(STATES).exists() {
         return Ok(());
     }
+
     // That release runs a service without the guard.
     remove_checked(store)?;
     let states_in = |root: &Path| {
         let opened = Store::open_to_read(root).ok()?;
-        Some(opened.states(STATES).iter().map(|it| to_checkpoint_id(it.ckpt)).collect::<Vec<_>>())
+        Some(
+            opened
+                .states(STATES)
+                .iter()
+                .map(|state| to_checkpoint_id(state.ckpt))
+                .collect::<Vec<_>>(),
+        )
     };
-    if states_in(store).is_some_and(|it| it.is_empty()) {
+    if states_in(store).is_some_and(|states| states.is_empty()) {
         return fs::remove_dir_all(store.join(STATES));
     }
+
     let hidden = home(store).join(STORE);
     let states = states_in(&hidden);
     if states.as_ref().is_some_and(Vec::is_empty) {

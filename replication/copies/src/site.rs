@@ -84,7 +84,7 @@ impl Site {
 
     /// Whether the state folder of this name is the folder of the volume.
     pub(crate) fn is_live_in(&self, state: &str) -> bool {
-        self.live_state().is_some_and(|it| Path::new(&it) == Path::new(state))
+        self.live_state().is_some_and(|live| Path::new(&live) == Path::new(state))
     }
 
     /// The name of the state folder that is the folder of the volume.
@@ -110,7 +110,7 @@ impl Site {
     /// Sets a store of this instance aside, in the layout of a data folder.
     pub(crate) fn take_store(&self, store: &Path, why: Why) -> io::Result<()> {
         let aside = Aside::of(&self.service);
-        let [old, new] = [store, self.folder()].map(|it| it.file_name().unwrap_or_default());
+        let [old, new] = [store, self.folder()].map(|path| path.file_name().unwrap_or_default());
         let moved = aside.write(COPIES, why.clone(), |to| {
             let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
             open_parent(store)?.rename(old, &into, new)?;

@@ -83,7 +83,8 @@ impl StoreWorker {
             return self.storage.keep_only(states);
         }
 
-        (self.storage.manifests.previous, self.storage.catalog.size) = (None, None);
+        self.storage.manifests.previous = None;
+        self.storage.catalog.size = None;
         self.storage.in_place().finish_deletion();
         self.images.retire_image();
         if std::mem::take(&mut self.must_stay) {
@@ -117,6 +118,7 @@ impl StoreWorker {
             let root = self.storage.in_place().kept_root(id).ok()??.meta(ROOT).ok()?;
             Some(self.is_folder_outdated(state, (id.epoch, &root)))
         };
+
         if is_outdated() == Some(true)
             && self.site.can_exchange(&self.site.service.join(state))
             && let Err(error) = self.storage.in_place().discard_folder(state)

@@ -56,8 +56,8 @@ struct Tracker {
 }
 
 impl InPlace<'_> {
-    /// As [`capture_as`](crate::capture::capture_as), for a live volume. Without a `server`, the service does not
-    /// run. With a `freezer`, this is its last capture.
+    /// As [`capture_as`](crate::storage::capture::capture_as), for a live volume. Without a `server`, the service does
+    /// not run. With a `freezer`, this is its last capture.
     pub(crate) fn capture_in_place(
         &mut self,
         server: Option<Control>,
@@ -69,13 +69,15 @@ impl InPlace<'_> {
             Some(id) => self.kept_root(id)?.map(|root| State::InPlace { id, root }),
             None => None,
         };
+
         let paused_for = if let Some(server) = server {
             let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
             // A repair can change the head without a record in the log.
             let head = self.volume_index()?.head().hash();
-            let is_current =
-                |it: &State| end == Some(Position::of(ckpt(it.id()))) && it.hash().0 == head;
-            if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it))
+            let is_current = |state: &State| {
+                end == Some(Position::of(ckpt(state.id()))) && state.hash().0 == head
+            };
+            if let Some(known) = known.filter(|state| freezer.is_none() && is_current(state))
                 && !self.holds_idle_space(known.id())?
             {
                 return Ok(Captured::Unchanged(known));
@@ -83,7 +85,7 @@ impl InPlace<'_> {
             self.follow_log(server, end, Some(ckpt(id)), freezer, (&[], &mut |_, _| {}))?
         } else {
             let root = self.track_at_rest()?;
-            let known = known.filter(|it| it.hash().0 == root.hash());
+            let known = known.filter(|state| state.hash().0 == root.hash());
             self.settle_at_rest(known.is_none().then_some(ckpt(id)))?;
             if let Some(known) = known {
                 return Ok(Captured::Unchanged(known));
@@ -99,13 +101,14 @@ impl InPlace<'_> {
         if self.has_shrunk() {
             return Ok(true);
         }
+
         let age = self.kept_at(newest).and_then(|at| at.elapsed().ok());
         let volume = self.volume_index()?;
         let mut roots = volume.kept().range(..=ckpt(newest)).map(|(_, root)| root);
         let (last, before) = (roots.next_back(), roots.next_back());
-        Ok(age >= Some(IDLE_AFTER)
-            && last != before
-            && volume.space().is_ok_and(|it| it.limbo_bytes + it.pack_bytes >= IDLE_BYTES_MIN))
+        let is_idle = age >= Some(IDLE_AFTER);
+        let held_bytes = || volume.space().map_or(0, |space| space.limbo_bytes + space.pack_bytes);
+        Ok(is_idle && last != before && held_bytes() >= IDLE_BYTES_MIN)
     }
 
     /// Whether the second newest state holds much data that the service has removed.
@@ -144,7 +147,8 @@ impl InPlace<'_> {
 
     /// Drops and reports the states that the guard has given up. Without a standby, no capture may come to do that.
     pub(crate) fn check_guard(&mut self) -> Result<(), StorageError> {
-        let (began, guard) = (Instant::now(), home(self.site.folder()).join(GUARD));
+        let began = Instant::now();
+        let guard = home(self.site.folder()).join(GUARD);
         // A scan would discard what a transfer has staged.
         if self.own.receiving.is_some()
             || self.own.next_guard_check > Some(began)
@@ -153,6 +157,7 @@ impl InPlace<'_> {
         {
             return Ok(());
         }
+
         let checked = self.catch_up();
         self.own.next_guard_check = Some(began + began.elapsed() * GAP_PAUSE_FACTOR);
         checked
@@ -171,6 +176,7 @@ impl InPlace<'_> {
         if is_missing {
             self.secure_moved_folder()?;
         }
+
         let scanned = match self.site.log_folder().control().map_err(Error::from)? {
             Some(server) if !is_missing => {
                 let end = server.flush().map_err(Error::from)?.end;
@@ -182,6 +188,7 @@ impl InPlace<'_> {
                 Ok(self.settle(None, None)?)
             }
         };
+
         match scanned {
             Ok(()) if is_missing => self.replace_live_folder(),
             Ok(()) => Ok(()),
@@ -200,11 +207,13 @@ impl InPlace<'_> {
         (doubted, on_exact): (&[(Number, Range<u64>)], OnExact<'_>),
     ) -> Result<Duration, CaptureFailure> {
         self.attach(Some(server.backing().map_err(CaptureFailure::FileServer)?))?;
-        let (mut tracker, log) = (self.tracker(doubted)?, self.site.log_folder());
+        let mut tracker = self.tracker(doubted)?;
+        let log = self.site.log_folder();
         let is_sure = self.doubt()? == Doubt::Nothing;
         let volume = self.volume()?;
         let mut scanned =
             serde_json::from_slice::<Position>(volume.label()).ok().filter(|_| is_sure);
+
         let mut read = |touched: Option<&Touched>, is_held| {
             tracker.track(volume, touched, is_held)?;
             if is_held {
@@ -214,6 +223,7 @@ impl InPlace<'_> {
         };
         let cut =
             Scans { server, log, scanned: &mut scanned, read: &mut read }.run(keep, end, freezer);
+
         let stored = cut.store(|| Ok(self.settle(scanned, keep)?));
         if matches!(stored, Err(CaptureFailure::FileServer(_))) {
             // The hold may have ended during the last scan. This forgets what that scan has seen.
@@ -221,7 +231,7 @@ impl InPlace<'_> {
         }
         let ((), paused_for) = stored?;
         // After an error, the changed chunks stay unverified until the next scan.
-        let _ = tracker.server.map(|it| it.committed());
+        let _ = tracker.server.map(|server| server.committed());
         Ok(paused_for)
     }
 
@@ -252,14 +262,14 @@ impl InPlace<'_> {
             Doubt::Everything => None,
         };
         let server = self.site.log_folder().control().map_err(Error::from)?;
-        Ok(Tracker { guard, server, doubted: doubted.map(|it| [&it[..], also].concat()) })
+        Ok(Tracker { guard, server, doubted: doubted.map(|hot| [&hot[..], also].concat()) })
     }
 
     /// Commits the last scan, which has seen the log up to `end`.
     fn settle(&mut self, end: Option<Position>, keep: Option<CkptId>) -> Result<(), StorageError> {
         // The name of a scratch segment may be used again.
-        let label =
-            end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
+        let lasting = end.filter(|end| end.state.epoch != 0);
+        let label = lasting.and_then(|end| serde_json::to_vec(&end).ok());
         let guard = home(self.site.folder()).join(GUARD);
         let was_full = may_have_lost_states(&guard).unwrap_or(false);
         if !was_full {
@@ -268,6 +278,7 @@ impl InPlace<'_> {
         if self.doubt()? == Doubt::Everything {
             self.report_silent_change()?;
         }
+
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         Verifier::on_settled(&guard);
         self.report_dropped_for(lost, was_full);
@@ -301,14 +312,18 @@ impl Tracker {
             Some(server) => server.next_change(inode, ctime_ns, from),
             None => ended.next_change(inode, ctime_ns, from),
         };
-        let is_edited = |it: &Status| {
+        let is_edited = |file: &Status| {
             let server = self.server.as_ref();
-            server.is_some_and(|server| server.is_edited(it.inode, it.mtime_ns, it.ctime_ns))
+            server.is_some_and(|server| server.is_edited(file.inode, file.mtime_ns, file.ctime_ns))
         };
+
         let mut scan = Scan::default();
-        (scan.next_change, scan.is_edited) = (&next_change, &is_edited);
-        (scan.touched, scan.is_open) = (touched, !is_held);
-        (scan.hot, scan.full) = (doubted.as_deref().unwrap_or_default(), doubted.is_none());
+        scan.next_change = &next_change;
+        scan.is_edited = &is_edited;
+        scan.touched = touched;
+        scan.is_open = !is_held;
+        scan.hot = doubted.as_deref().unwrap_or_default();
+        scan.full = doubted.is_none();
         volume.track(&scan, Some(&self.guard))?;
         Ok(())
     }

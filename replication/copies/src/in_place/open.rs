@@ -63,7 +63,9 @@ impl<'a> InPlace<'a> {
         let has_folder = self.opened()?.folder.is_some();
         if !(self.own.is_attached && has_folder) {
             // A folder cannot move while a file server is mounted over it.
-            if !(has_folder && self.site.is_live() && links::is_served(&self.site.service)) {
+            let cannot_move =
+                has_folder && self.site.is_live() && links::is_served(&self.site.service);
+            if !cannot_move {
                 let folder =
                     find_folder(self.site.folder(), &self.site.service).map_err(Error::from)?;
                 self.attach(folder)?;
@@ -92,12 +94,13 @@ impl<'a> InPlace<'a> {
     }
 
     fn opened(&mut self) -> Result<&mut Open> {
-        if self.own.open.as_ref().is_some_and(|it| it.volume.must_reopen()) {
+        if self.own.open.as_ref().is_some_and(|open| open.volume.must_reopen()) {
             self.close_volume();
         }
         if let Some(open) = self.own.open.take() {
             return Ok(self.own.open.insert(open));
         }
+
         self.manifests.make()?;
         let open = match self.open_volume() {
             Err(error) if self.is_damage(&error) => {
@@ -106,6 +109,7 @@ impl<'a> InPlace<'a> {
             }
             open => open?,
         };
+
         let mut lost = std::mem::take(&mut self.own.closed_with);
         lost.retain(|id| !open.volume.kept().contains_key(id));
         self.report_dropped(lost);
@@ -113,9 +117,11 @@ impl<'a> InPlace<'a> {
     }
 
     fn open_volume(&self) -> Result<Open, Error> {
-        let (store, path) = (Folder::open(self.site.folder())?, home(self.site.folder()));
+        let store = Folder::open(self.site.folder())?;
+        let path = home(self.site.folder());
         let home = store.make_folders(VOLUME, 0o700)?;
         home.remove_tree(TRASH)?;
+
         if unless_missing(home.status(INDEX))?.is_none() {
             [CHECKED, LIMBO].iter().try_for_each(|name| home.remove_tree(name))?;
             for name in [FOLDER, EMPTY, LIMBO, INDEX] {
@@ -125,12 +131,14 @@ impl<'a> InPlace<'a> {
             store.sync()?;
         }
         home.make_folders(LIMBO, 0o700)?;
+
         let private = unless_missing(home.folder(FOLDER))?;
         let folder = private.as_ref().map(Status::of).transpose()?;
         let volume = Volume::open(Arc::new(OsVfs::new(path.join(INDEX))?), self.fs_of(private)?)?;
         if volume.head().is_empty() && folder.is_none() {
             return Err(Error::damaged("its index is empty"));
         }
+
         let checked = fs::read_to_string(path.join(CHECKED)).ok();
         Ok(Open { checked: checked.filter(|_| !volume.head().is_empty()), volume, folder })
     }
@@ -144,7 +152,7 @@ impl<'a> InPlace<'a> {
     /// Makes the volume read this folder. Its file system is replaced only if necessary, since that costs a `syncfs`.
     pub(super) fn attach(&mut self, folder: Option<Folder>) -> Result<()> {
         let status = folder.as_ref().map(Status::of).transpose().map_err(Error::from)?;
-        let identity = |it: &Status| (it.device, it.inode);
+        let identity = |status: &Status| (status.device, status.inode);
         if self.opened()?.folder.as_ref().map(identity) != status.as_ref().map(identity) {
             let fs = self.fs_of(folder).map_err(Error::from)?;
             let open = self.opened()?;
@@ -169,6 +177,7 @@ impl<'a> InPlace<'a> {
         let Some(moved) = moved.filter(|_| !lacks_space(self.site.folder(), bytes)) else {
             return Ok(());
         };
+
         match self.volume_index()?.secure_from(moved.folder("").map_err(Error::from)?) {
             Err(Error::Full(_)) => Ok(()),
             secured => Ok(secured?),
@@ -188,6 +197,7 @@ impl<'a> InPlace<'a> {
             }
             found => found?,
         };
+
         self.report_dropped(found.lost);
         self.end_doubt()
     }
@@ -275,6 +285,7 @@ impl<'a> InPlace<'a> {
             self.volume_index()?.drop_states(&all)?;
             self.report_dropped_for(all, true);
         }
+
         // After a crash, the empty head would meet the files again.
         self.doubt_head()?;
         let lost = self.volume_index()?.forget_folder()?;
@@ -289,6 +300,7 @@ impl<'a> InPlace<'a> {
         let read = trees.committed().roots.into_values().try_fold(Root::default(), |last, root| {
             last.diff(&root, Keys::all()).try_for_each(|row| row.map(drop)).map(|()| root)
         });
+
         match read {
             Err(error) if self.is_damage(&error) => {
                 self.remove_index(&error)?;
@@ -360,6 +372,7 @@ fn find_on_any_disk(store: &Path, service: &Path) -> io::Result<Option<Folder>> 
     if let Some(private) = unless_missing(home.folder(FOLDER))? {
         return Ok(Some(private));
     }
+
     let found = if let Some(server) = LogFolder::in_store(store).control()? {
         Some(server.backing()?)
     } else if links::is_served(service) {

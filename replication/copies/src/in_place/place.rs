@@ -3,7 +3,7 @@
 //! Each move is one rename, and the name `folder` in the store tells on which side the folder is. A fold comes only
 //! while it is private. The state of a start stays kept, so the next start repeats one that was interrupted.
 //!
-//! [`preserve`](crate::folder::preserve) decides what must be set aside before.
+//! [`preserve`](crate::worker::preserve) decides what must be set aside before.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -12,7 +12,6 @@ pub(crate) mod copy;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::PoisonError;
 
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
@@ -26,6 +25,8 @@ use crate::error::StorageError;
 use crate::folder::EpochMarker;
 use crate::in_place::InPlace;
 use crate::layout::{FOLDER, GUARD, home};
+use crate::locked;
+use crate::progress::Phase;
 use crate::state::ckpt;
 use crate::superseded::Superseded;
 
@@ -37,14 +38,17 @@ impl InPlace<'_> {
         (id, root): (CheckpointId, &Root),
         replay: Replay,
     ) -> Result<Taints, StorageError> {
-        let (lock, inbox) = (self.site.inbox_lock.clone(), self.site.log_folder().inbox());
-        let _locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut target, mut damaged) = (root.clone(), Taints::default());
+        let inbox = self.site.log_folder().inbox();
+        let _locked = locked(&self.site.inbox_lock);
+
+        let mut target = root.clone();
+        let mut damaged = Taints::default();
         if replay != Replay::No {
             let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
             DamageLog(self.site).check_replay(&tail.replayed(), replay);
             (target, damaged) = tail.into_state_despite_damage(self.volume()?)?;
         }
+
         if target != *self.volume()?.head() && self.cancel_move()? {
             return Err(Error::damaged(format!("state {} must be fetched again", ckpt(id))).into());
         }
@@ -55,11 +59,13 @@ impl InPlace<'_> {
         Ok(damaged)
     }
 
+    /// Makes the private folder the state folder `state`. A folder that has this name is discarded.
     pub(crate) fn give_folder(&mut self, state: &str) -> Result<(), StorageError> {
         let link = self.site.service.join(state);
         if Folder::open(&link).is_ok() {
             self.discard_folder(state).map_err(failed(&link))?;
         }
+
         self.mark_live(state)?;
         let moved = self.both_sides(state).and_then(|(home, parent, name)| {
             guard::clear(&home.proc_path().join(GUARD))?;
@@ -75,6 +81,7 @@ impl InPlace<'_> {
         if !self.site.can_take_folder_back(&state) {
             return self.leave_live_folder();
         }
+
         let moved = self.both_sides(&state).and_then(|(home, parent, name)| {
             parent.rename(name, &home, FOLDER)?;
             home.sync().and_then(|()| parent.sync())?;
@@ -115,8 +122,9 @@ impl InPlace<'_> {
         if !self.site.is_live() || self.kept_ids()?.is_empty() {
             return Ok(());
         }
+
         self.note_stop();
-        let _meter = self.site.meter(crate::progress::Phase::Capture);
+        let _meter = self.site.meter(Phase::Capture);
         self.own.receiving = None;
         if !is_scanned {
             self.catch_up()?;
@@ -139,13 +147,7 @@ impl InPlace<'_> {
         }
         Ok(self.volume()?.secure(name)?)
     }
-}
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> StorageError {
-    move |source| StorageError::Io { path: path.to_owned(), source }
-}
-
-impl InPlace<'_> {
     /// Records that the service is stopped, so that an operator may edit its files. The next start here withdraws that.
     pub(crate) fn note_stop(&self) {
         if let Ok(Some(mark)) = EpochMarker::read(&self.site.service)
@@ -154,4 +156,8 @@ impl InPlace<'_> {
             tracing::warn!(instance = %self.site.instance, %error, "an edit of its files may get lost");
         }
     }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    move |source| StorageError::Io { path: path.to_owned(), source }
 }

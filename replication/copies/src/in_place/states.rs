@@ -21,6 +21,8 @@ type Result<T> = std::result::Result<T, StorageError>;
 
 /// How often the read of one chunk is repeated while the service changes its file.
 const RETRIES_MAX: u32 = 7;
+/// The chunks that are read at once.
+pub(crate) const BATCH_CHUNKS: usize = 128;
 
 impl InPlace<'_> {
     /// The ids of the states in place, oldest first.
@@ -56,7 +58,8 @@ impl InPlace<'_> {
 
     /// Reads chunks of a kept state. It finds those that the service has overwritten or moved since the last scan.
     pub(crate) fn read_slots(&mut self, root: &Root, slots: &[Slot]) -> Result<Vec<Vec<u8>>> {
-        let (mut chunks, mut retries) = (Vec::with_capacity(slots.len()), 0);
+        let mut chunks = Vec::with_capacity(slots.len());
+        let mut retries = 0;
         loop {
             let mut reader = self.volume()?.reader();
             let read = slots[chunks.len()..].iter().try_for_each(|slot| {
@@ -65,6 +68,7 @@ impl InPlace<'_> {
                 Ok::<_, Error>(())
             });
             drop(reader);
+
             match read {
                 Ok(()) => return Ok(chunks),
                 Err(Error::Damaged(_)) if retries < RETRIES_MAX && self.site.is_live() => {
@@ -72,6 +76,7 @@ impl InPlace<'_> {
                 }
                 Err(error) => return Err(error.into()),
             }
+
             if retries % 2 == 1 {
                 let guard = home(self.site.folder()).join(GUARD);
                 self.volume()?.ingest(&guard)?;
@@ -87,6 +92,7 @@ impl InPlace<'_> {
         if self.kept_root(id)?.is_none() {
             return Ok(());
         }
+
         match for_each_batch(root, |slots| self.read_slots(root, &slots).map(drop)) {
             Err(error) if error.is_loss() => {}
             read => return read,
@@ -95,6 +101,7 @@ impl InPlace<'_> {
             // A scan has found the change, and has reported the loss.
             return Ok(());
         }
+
         self.report_dropped(vec![ckpt(id)]);
         self.doubt_head()?;
         self.volume_index()?.drop_states(&[ckpt(id)])?;
@@ -122,32 +129,28 @@ impl InPlace<'_> {
         // Nothing is opened here, because opening can find a loss.
         let mut all: BTreeSet<CkptId> = lost.iter().copied().collect();
         all.extend(self.own.open.iter().flat_map(|open| open.volume.kept().keys().copied()));
-        all.extend(
-            self.manifests.store.iter().flat_map(|store| store.states(STATES)).map(|it| it.ckpt),
-        );
+        let listed = self.manifests.store.iter().flat_map(|store| store.states(STATES));
+        all.extend(listed.map(|state| state.ckpt));
         self.catalog.record_losses(&lost, &all, was_full || is_nearly_full(self.site.folder()));
 
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
-        let why = match was_full {
-            true => "states here have given up their space for newer data: free some space",
-            false => {
-                "states here cannot be read: check the disk, and whether another program changes the files"
-            }
+        let why = if was_full {
+            "states here have given up their space for newer data: free some space"
+        } else {
+            "states here cannot be read: check the disk, and whether another program changes the files"
         };
         tracing::error!(instance = %self.site.instance, lost = %names.join(", "), "{why}");
         self.catalog.report_lost(lost.into_iter().map(to_checkpoint_id).collect());
     }
 }
 
-/// The chunks that are read at once.
-pub(crate) const BATCH_CHUNKS: usize = 128;
-
 /// Gives `read` the slots of all chunks of a state.
 pub(crate) fn for_each_batch(
     root: &Root,
     mut read: impl FnMut(Vec<Slot>) -> Result<()>,
 ) -> Result<()> {
-    let (mut last, mut slots) = (ROOT, Vec::new());
+    let mut last = ROOT;
+    let mut slots = Vec::new();
     while let Some((number, _)) = root.next_node(last + 1)? {
         for chunk in root.chunks(number, 0..u64::MAX) {
             slots.push(Slot::new(number, chunk?.0));

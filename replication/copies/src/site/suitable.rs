@@ -23,8 +23,7 @@ const FILE_SYSTEMS: [u32; 7] =
 impl Site {
     /// Whether a state folder without a file server can be in place at its next start.
     pub(crate) fn suits_at_rest(&self, state: &str) -> bool {
-        let exists = Folder::open(&self.service).and_then(|it| it.folder(state)).is_ok();
-        exists && self.can_be_live(state) && self.may_migrate() && board_suits()
+        self.has_folder(state) && self.can_be_live(state) && self.may_migrate() && board_suits()
     }
 
     /// Whether this board receives states in place. Otherwise it asks for manifests.
@@ -42,10 +41,11 @@ impl Site {
         if links::is_served(&self.service) {
             return self.is_live();
         }
+
         let path = self.service.join(state);
-        let nearest = path.ancestors().find_map(|it| Folder::open(it).ok());
+        let nearest = path.ancestors().find_map(|above| Folder::open(above).ok());
         self.can_exchange(&path)
-            && nearest.is_some_and(|it| self.shares_mount(&it).unwrap_or(false))
+            && nearest.is_some_and(|folder| self.shares_mount(&folder).unwrap_or(false))
     }
 
     /// As [`Self::can_be_live`], below the mount of a file server.
@@ -67,8 +67,11 @@ impl Site {
 
     /// An operator may have removed the folder, or put a link in its place.
     pub(crate) fn can_take_folder_back(&self, state: &str) -> bool {
-        Folder::open(&self.service).and_then(|it| it.folder(state)).is_ok()
-            && self.can_be_live(state)
+        self.has_folder(state) && self.can_be_live(state)
+    }
+
+    fn has_folder(&self, state: &str) -> bool {
+        Folder::open(&self.service).and_then(|service| service.folder(state)).is_ok()
     }
 
     pub(crate) fn can_exchange(&self, folder: &Path) -> bool {
@@ -87,7 +90,7 @@ pub(crate) fn board_suits() -> bool {
 pub(crate) fn can_hold_volume(store: &Path) -> bool {
     // An error must not start a second copy of the other kind.
     chunk_bytes_for(page_bytes()) == CHUNK_BYTES
-        && Folder::open(store).and_then(|it| has_suitable_file_system(&it)).unwrap_or(true)
+        && Folder::open(store).and_then(|store| has_suitable_file_system(&store)).unwrap_or(true)
 }
 
 fn has_suitable_file_system(folder: &Folder) -> io::Result<bool> {
@@ -95,5 +98,5 @@ fn has_suitable_file_system(folder: &Folder) -> io::Result<bool> {
 }
 
 fn is_turned_off() -> bool {
-    std::env::var_os(VARIABLE).is_some_and(|it| it == "never")
+    std::env::var_os(VARIABLE).is_some_and(|value| value == "never")
 }

@@ -32,6 +32,7 @@ impl Storage {
         let was_live = self.site.is_live_in(state);
         self.in_place().catch_up()?;
         self.in_place().take_folder_back()?;
+
         let before = self.volume()?.head().clone();
         let folded = self.fold_to((id, root), replay);
         // A start that fails replaces nothing: a later restore sets these files aside.
@@ -60,6 +61,7 @@ impl Storage {
         if self.in_place().kept_root(id)?.is_none() {
             return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
         }
+
         if replay != Replay::No
             && let Err(error) = self.reclaim_space_to_start(ckpt(id))
         {
@@ -92,11 +94,11 @@ impl Storage {
         let state = match self.state(id)? {
             State::Listed(state) => state,
             State::InPlace { root, .. } => {
-                return Ok(self
-                    .in_place()
-                    .write_copy(Selection { root: &root, without: None }, folder)?);
+                let all = Selection { root: &root, without: None };
+                return Ok(self.in_place().write_copy(all, folder)?);
             }
         };
+
         match restore(&state, &self.manifests.store()?.chunks(STATES), folder, restore_options()) {
             Err(error @ RestoreError::OldStays { .. }) => {
                 tracing::warn!(%error, "the state was put in place");

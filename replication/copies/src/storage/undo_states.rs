@@ -15,7 +15,7 @@ impl Storage {
     /// The ids of the undo states. If the catalog cannot be read, any state with a given id may be one.
     pub(crate) fn undo_ids(&mut self) -> Result<Vec<CheckpointId>, StorageError> {
         if let Ok(catalog) = UndoList::try_read(self.site.folder()) {
-            return Ok(catalog.states.iter().map(|it| it.id).collect());
+            return Ok(catalog.states.iter().map(|state| state.id).collect());
         }
         Ok(self.all_states()?.into_iter().filter(|id| id.is_given()).collect())
     }
@@ -54,10 +54,10 @@ impl Storage {
             }
             read => read?,
         };
+
         for name in [SPARE, FILE] {
-            if !UndoList::read_copy(self.site.folder(), name)
-                .is_ok_and(|it| it.unwrap_or_default() == catalog)
-            {
+            let copy = UndoList::read_copy(self.site.folder(), name);
+            if !copy.is_ok_and(|list| list.unwrap_or_default() == catalog) {
                 // On a full disk, the caller may be about to free the space for this.
                 let result = self.write_json(name, &catalog);
                 tracing::warn!(instance = %self.site.instance, ?result, "repairing its file {name}");
@@ -68,15 +68,15 @@ impl Storage {
 
     /// Lists each state that may be an undo state. The other board of the instance may still know their versions.
     fn rebuild_undo_list(&mut self) -> Result<UndoList, StorageError> {
-        let (mut catalog, dates) = (UndoList::default(), self.dates());
+        let dates = self.dates();
+        let mut catalog = UndoList::default();
         for id in self.undo_ids()? {
             let at = dates.iter().find(|(of, _)| *of == id).map_or(0, |(_, at)| *at);
-            let (version, epoch) = (UNKNOWN, Epoch::default());
             catalog.add(UndoState {
                 id,
-                version,
+                version: UNKNOWN,
                 revision: None,
-                epoch,
+                epoch: Epoch::default(),
                 at,
                 age_s: 0,
                 is_empty: false,
@@ -85,7 +85,7 @@ impl Storage {
         Ok(catalog)
     }
 
-    /// Sets [`Self::writer`]. A failure must not keep the service from running.
+    /// Sets [`Catalog::writer`](crate::kept::Catalog::writer). A failure must not keep the service from running.
     pub(crate) fn record_writer(&mut self, writer: Option<(Digest16, Epoch)>) {
         if self.catalog.writer() != writer
             && let Err(error) = self.write_json(WRITER, &writer)

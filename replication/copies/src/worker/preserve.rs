@@ -70,9 +70,12 @@ impl OpenState {
 
     /// Sets a file or folder of the state aside.
     pub fn take(&self, path: &Path, why: Why) -> io::Result<()> {
-        let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
-            true => self.folder.folder(LOST_AND_FOUND),
-            false => open_parent(self.found.path()),
+        let holder = || {
+            if self.found.place.is_fixed() && !self.is_subvolume {
+                self.folder.folder(LOST_AND_FOUND)
+            } else {
+                open_parent(self.found.path())
+            }
         };
         self.aside.take((&self.folder, path), holder, why)
     }
@@ -98,6 +101,7 @@ impl StoreWorker {
             }
             _ => return Ok(()),
         };
+
         if !self.storage.stored_states()?.contains(&id) {
             return Ok(());
         }
@@ -112,12 +116,14 @@ impl StoreWorker {
         if last_run >= Some(epoch) {
             return Ok(());
         }
+
         if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
             self.since = Some(epoch);
         }
         if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch) {
             Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
+
         let newest = self.storage.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
             Some(id) => {
@@ -130,10 +136,10 @@ impl StoreWorker {
 
     /// Sets the folder aside if it has superseded writes of an epoch before this one. The service must not run.
     pub fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
-        match self.waits_for_next_state()? {
-            true => Ok(()),
-            false => self.set_superseded_aside_for(epoch, None),
+        if self.waits_for_next_state()? {
+            return Ok(());
         }
+        self.set_superseded_aside_for(epoch, None)
     }
 
     /// `next` is as for [`set_aside`].
@@ -160,15 +166,18 @@ impl StoreWorker {
     pub fn set_replaced_aside(&mut self, abandoned: Option<Epoch>) -> Result<(), FolderError> {
         let service = self.site.service.clone();
         let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
-        if abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)? {
-            if self.waits_for_next_state()? {
-                return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
-            }
-            // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
-            let _ = self.images.mount_image();
-            set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None)?;
+        let is_replaced =
+            abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)?;
+        if !is_replaced {
+            return Ok(());
         }
-        Ok(())
+        if self.waits_for_next_state()? {
+            return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
+        }
+
+        // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
+        let _ = self.images.mount_image();
+        set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None).map(drop)
     }
 
     /// Whether the folder `state` is only an older version of the newest stored state, which has this epoch and root.
@@ -179,14 +188,16 @@ impl StoreWorker {
         let mut notes =
             Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
         let Ok(folder) = Folder::open(service) else { return false };
+
         self.has_all_fsyncs(epoch, &mark)
             && mark.state == state
             && !self.site.is_live()
             && (read_since(root)..epoch).contains(&mark.epoch)
-            && !notes.any(|it| folder.has(it.file()))
+            && !notes.any(|note| folder.has(note.file()))
             && self.storage.catalog.full_state().is_none()
-            && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
-            && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)
+            && folder.folder(state).is_ok_and(|files| !files.has(LOST_AND_FOUND))
+            && StateFolder::find(service, state)
+                .is_ok_and(|found| found.identify() == FolderMatch::Same)
     }
 
     /// Whether the epoch `successor` has all fsyncs of the last run here. After a run without the log, it may lack some.
@@ -204,6 +215,7 @@ impl StoreWorker {
         if Folder::open(self.site.folder()).is_err() {
             return Ok(false);
         }
+
         let Some(id) = self.storage.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
             return Ok(false);
         };
@@ -217,38 +229,42 @@ impl StoreWorker {
         let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch <= last) else {
             return Ok(());
         };
+
         if self.images.mount_image().is_err() {
             self.images.abandon_image(&service.join(&mark.state))?;
         }
+
         let about = format!(
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
             mark.epoch.0
         );
         let why = why_removed(&service, &mark, &about);
         let is_old = |id: &CheckpointId| id.epoch <= last;
-        let had_files =
-            match self.has_live_files(&mark) && self.storage.stored_states()?.iter().all(is_old) {
-                true => self.retire_live(&mark.state, why)?,
-                false => set_aside(self, (&service, &mark.state), why, None)?,
-            };
+        let takes_store =
+            self.has_live_files(&mark) && self.storage.stored_states()?.iter().all(is_old);
+        let had_files = if takes_store {
+            self.retire_live(&mark.state, why)?
+        } else {
+            set_aside(self, (&service, &mark.state), why, None)?
+        };
         if had_files {
             let is_complete = !mark.lost_power() && !is_unpassed(&service, mark.epoch);
             self.retired = is_complete.then_some(mark.epoch);
         }
+
         // The node retires a store only if it knows a state in it.
         if Folder::open(self.site.folder()).is_ok() && self.storage.stored_states()?.is_empty() {
-            match self.storage.catalog.has_undo_states() {
-                true => self.set_store_aside(None)?,
-                false => self.storage.remove_undo_list(),
+            if self.storage.catalog.has_undo_states() {
+                self.set_store_aside(None)?;
+            } else {
+                self.storage.remove_undo_list();
             }
         }
+
         // While the marker exists, a listing waits until the data has reached its final path.
         self.images.empty_image();
-        for file in Superseded::ALL.map(Superseded::file).into_iter().chain([
-            MARK,
-            Superseded::Unpassed.file(),
-            Superseded::Edited.file(),
-        ]) {
+        let other_files = [MARK, Superseded::Unpassed.file(), Superseded::Edited.file()];
+        for file in Superseded::ALL.map(Superseded::file).into_iter().chain(other_files) {
             forget(&service, file)?;
         }
         self.images.retire_image();
@@ -265,9 +281,11 @@ impl StoreWorker {
             self.must_stay = true;
             return Ok(());
         }
-        if Folder::open(self.site.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
+        if Folder::open(self.site.folder()).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        {
             return Ok(());
         }
+
         self.storage.in_place().cancel_move().inspect_err(|_| self.must_stay = true)?;
         let mut packed = None;
         let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
@@ -299,10 +317,9 @@ impl StoreWorker {
     }
 
     fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
-        let states =
-            self.storage.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
-        let states =
-            states.chain(self.storage.catalog.undo_list().states.into_iter().map(|it| it.id));
+        let stored = self.storage.stored_states().unwrap_or_default();
+        let undo = self.storage.catalog.undo_list().states.into_iter().map(|state| state.id);
+        let states = stored.into_iter().take(STATES_KEPT_MAX).chain(undo);
         let why = self.site.why_states(states, "of the removed service");
         Why { origin: packed.map(Origin::of_copy), ..why }
     }
@@ -323,10 +340,8 @@ impl StoreWorker {
         if let Some(id) = self.last_copy()?.filter(|_| !self.site.is_live())
             && let Some(root) = self.storage.in_place().kept_root(id)?
         {
-            return self
-                .retire_private(id, &root)
-                .map(|()| true)
-                .inspect_err(|_| *packed = Some(id));
+            self.retire_private(id, &root).inspect_err(|_| *packed = Some(id))?;
+            return Ok(true);
         }
         self.unpack_last_copies(packed).map(|()| false)
     }
@@ -354,11 +369,8 @@ impl StoreWorker {
         };
         let last_run =
             EpochMarker::read(&self.site.service)?.filter(has_state).map(|mark| mark.epoch);
-        Ok(self
-            .storage
-            .stored_states()?
-            .pop()
-            .filter(|id| Some(id.epoch) > last_run.max(self.retired)))
+        let newest = self.storage.stored_states()?.pop();
+        Ok(newest.filter(|id| Some(id.epoch) > last_run.max(self.retired)))
     }
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
@@ -372,14 +384,19 @@ impl StoreWorker {
         needs_log: bool,
         next: Option<&State>,
     ) -> Result<(), FolderError> {
-        let (mut why, state) = (of_copy(id, why), self.storage.state(id)?);
-        let (aside, place) = (Aside::of(&self.site.service), self.site.folder().to_owned());
+        let mut why = of_copy(id, why);
+        let state = self.storage.state(id)?;
+        let aside = Aside::of(&self.site.service);
+        let place = self.site.folder().to_owned();
         let is_newest = self.storage.stored_states()?.last() == Some(&id);
         let has_log = is_newest && !is_empty(&self.site.log_folder().inbox());
-        let is_same = |it: &Why| it.origin == why.origin && it.about.starts_with(&why.about);
-        if state.is_empty() && !has_log || aside.entries().iter().any(|it| is_same(&it.note.why)) {
+
+        let has_nothing = state.is_empty() && !has_log;
+        let is_same = |old: &Why| old.origin == why.origin && old.about.starts_with(&why.about);
+        if has_nothing || aside.entries().iter().any(|entry| is_same(&entry.note.why)) {
             return Ok(());
         }
+
         if let State::InPlace { root, .. } = &state
             && !self.site.is_live()
             && let without @ Some(_) = self.select(root, next, &mut why)?.without
@@ -388,15 +405,15 @@ impl StoreWorker {
             let replay = if has_log { Replay::ForCopy } else { Replay::No };
             if self.storage.fold_to((id, root), replay).is_err() {
                 self.copy_aside(Selection { root, without }, "", why)?;
-                return if has_log {
-                    self.set_log_aside(id).map_err(failed(&place))
-                } else {
-                    Ok(())
-                };
+                if has_log {
+                    self.set_log_aside(id).map_err(failed(&place))?;
+                }
+                return Ok(());
             }
             let root = &self.storage.volume()?.head().clone();
             return self.copy_aside(Selection { root, without }, "", why);
         }
+
         if lacks_space(&place, state.bytes() + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
@@ -406,15 +423,15 @@ impl StoreWorker {
             self.storage.write_state(id, to).map_err(io::Error::other)?;
             if has_log && let Err(error) = self.storage.replay_log(id, to, Replay::ForCopy) {
                 if needs_log {
-                    return Err(io::Error::other(format!(
-                        "its write log cannot be applied: {error}"
-                    )));
+                    let message = format!("its write log cannot be applied: {error}");
+                    return Err(io::Error::other(message));
                 }
                 tracing::warn!(instance = %self.site.instance, %error, "its last copy lacks the newest writes");
                 lacks_log = true;
             }
             io::Result::Ok(())
         };
+
         aside.write("", why, write).map_err(failed(&place))?;
         if lacks_log {
             self.set_log_aside(id).map_err(failed(&place))?;
@@ -425,14 +442,18 @@ impl StoreWorker {
     /// Sets aside what can be read of the write log after the state `id`. It is copied, because the next epoch may
     /// already use its folder.
     fn set_log_aside(&self, id: CheckpointId) -> io::Result<()> {
-        let (inbox, first) = (self.site.log_folder().inbox(), ckpt(id));
-        let (from, all) = (Folder::open(&inbox)?, segments(&inbox)?);
+        let inbox = self.site.log_folder().inbox();
+        let first = ckpt(id);
+        let from = Folder::open(&inbox)?;
+        let all = segments(&inbox)?;
+
         let about = format!("the write log after state {first}, which could not be applied to it");
         Aside::of(&self.site.service).write("log", Why::new("write-log", about), |to| {
             let into = open_parent(to)?.make_folders("log", 0o700)?;
-            for name in all.iter().filter(|it| it.0 >= first).map(|it| it.0.to_string()) {
+            for segment in all.iter().filter(|segment| segment.0 >= first) {
+                let name = segment.0.to_string();
                 let mut copy = into.create(name.as_str(), 0o600)?;
-                let copied = from.file(name.as_str()).and_then(|mut it| io::copy(&mut it, &mut copy));
+                let copied = from.file(name.as_str()).and_then(|mut file| io::copy(&mut file, &mut copy));
                 if let Err(error) = copied {
                     tracing::warn!(instance = %self.site.instance, %error, "a part of its write log cannot be set aside");
                 }
@@ -488,6 +509,7 @@ fn set_aside_unless_older(
         Superseded::Trial.withdraw(service);
         return Ok(());
     }
+
     let why = match mark.filter(|mark| mark.state == state) {
         Some(mark) if (since..=epoch).contains(&mark.epoch) => return Ok(()),
         Some(_) => BEFORE_SINCE,
@@ -511,10 +533,10 @@ fn of_copy(id: CheckpointId, why: Why) -> Why {
 
 /// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
 pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
-    match is_unpassed(service, mark.epoch) {
-        true => Superseded::Unpassed.why(),
-        false => Why::removed_folder(mark, about),
+    if is_unpassed(service, mark.epoch) {
+        return Superseded::Unpassed.why();
     }
+    Why::removed_folder(mark, about)
 }
 
 /// Sets the folder `old` aside, because the service file names another one.
@@ -530,8 +552,9 @@ pub(super) fn change_folder(
 
 /// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
 fn read_since(root: &Meta) -> Epoch {
-    let since = root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
-    Epoch(since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok()).unwrap_or(0))
+    let since = root.xattrs.iter().find(|xattr| xattr.name.0 == SINCE.as_bytes());
+    let number = since.and_then(|xattr| std::str::from_utf8(&xattr.value.0).ok()?.parse().ok());
+    Epoch(number.unwrap_or(0))
 }
 
 /// Records in the state that folders of earlier epochs are not older versions of it.
@@ -548,10 +571,10 @@ pub(super) fn set_aside(
     why: Why,
     next: Option<&State>,
 ) -> Result<bool, FolderError> {
-    match worker.site.is_live_in(state) {
-        true => worker.set_live_aside(state, why, next),
-        false => move_aside(worker, service, state, why),
+    if worker.site.is_live_in(state) {
+        return worker.set_live_aside(state, why, next);
     }
+    move_aside(worker, service, state, why)
 }
 
 /// As [`set_aside`], for files that no state needs. An operator's link or mount point stays, with an empty folder.
@@ -564,11 +587,13 @@ fn move_aside(
     if !Path::new(state).components().all(|part| matches!(part, Component::Normal(_))) {
         return Ok(false);
     }
-    let (link, found) = (service.join(state), StateFolder::find(service, state)?);
+
+    let link = service.join(state);
+    let found = StateFolder::find(service, state)?;
     if let FolderMatch::Missing(why) = found.identify() {
         return Err(FolderError::Missing(why));
     }
-    let (aside, folder) = (Aside::of(service), found.path());
+    let folder = found.path();
     if is_empty(folder) {
         return Ok(false);
     }
@@ -578,7 +603,9 @@ fn move_aside(
             io::Error::other("a disk is mounted there, inside the state folder: unmount it");
         return Err(FolderError::SetAside { path: disk, source });
     }
+
     worker.storage.manifests.previous = None;
+    let aside = Aside::of(service);
     let done = if is_own_link(&link) {
         forget_disk(service)
             .and_then(|()| take_folder(&aside, folder, why))
@@ -600,6 +627,7 @@ fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
     let (old, status) = (parent.folder(name)?.open_itself()?, parent.status(name)?);
     let mut mark = [0; 256];
     let length = fgetxattr(old, place::MARK, mark.as_mut_slice());
+
     take_folder(aside, folder, why)?;
     let new = parent.make_folders(name, status.mode)?;
     // Some disks have no owners.
@@ -620,6 +648,7 @@ pub fn adopt_earlier(service: &Path) {
         (open_parent(found.path()), format!("{}~", name.display()))
     });
     let image = legacy::open_image(service).map(|image| (Ok(image), String::new()));
+
     let all = [Some((Folder::open(service), String::new())), beside, image];
     for (holder, start) in all.into_iter().flatten() {
         if let Ok(Err(error)) = holder.map(|holder| aside.adopt(&holder, &start)) {

@@ -39,41 +39,49 @@ pub fn begin(
 ) -> Result<Begun, FolderError> {
     let link = service.join(state);
     let mark = marker_for(service, epoch, begin)?;
-    let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
-    if let Some(why) = make_reachable(worker, service, state, begin, begun.is_some())? {
+    let has_begun = mark.as_ref().is_some_and(|mark| mark.epoch == epoch);
+    if let Some(why) = make_reachable(worker, service, state, begin, has_begun)? {
         return Ok(Begun::Missing(why));
     }
+
     worker.images.unlink_if_dangling(&link)?;
     settle(&link).map_err(|source| FolderError::Io { path: link.clone(), source })?;
+
+    // The service file names another state folder than the marker does.
     if let Some(moved) = mark.as_ref().filter(|mark| mark.state != state) {
         preserve::change_folder(worker, service, &moved.state)?;
-        if begun.is_some() {
+        if has_begun {
             make_empty(service, state)?;
             return finish(service, state, epoch);
         }
     }
+
+    // An empty mount point looks like a service without data, and must never replace the data.
     let found = StateFolder::find(service, state)?;
     if !matches!(begin, Begin::Empty { .. }) {
         match found.identify() {
             FolderMatch::Missing(why) | FolderMatch::New(why)
-                if begun.is_some() || matches!(begin, Begin::GoOn { .. }) =>
+                if has_begun || matches!(begin, Begin::GoOn { .. }) =>
             {
                 return Ok(Begun::Missing(why));
             }
             // A restore without the disk would use up the SD card, and the mount would hide the files when the disk is
             // back.
             FolderMatch::Missing(why) => return Err(FolderError::Missing(why)),
-            FolderMatch::Empty(why) if begun.is_some() && had_files(worker)? => {
+            FolderMatch::Empty(why) if has_begun && had_files(worker)? => {
                 return Ok(Begun::Missing(why));
             }
             FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => {}
         }
     }
+
     preserve::before_begin(worker, epoch, begin)?;
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
-    let lost_power = begun.is_some_and(EpochMarker::lost_power);
-    match (begin, begun.is_some(), found.device.is_some()) {
+    let lost_power = has_begun && mark.as_ref().is_some_and(EpochMarker::lost_power);
+    let has_folder = found.device.is_some();
+    match (begin, has_begun, has_folder) {
+        // A service that commits need not sync its files, so its folder may lack acknowledged writes.
         (Begin::GoOn { after_power_cut: Some(id) }, true, _) if lost_power => {
             put_in_place(worker, id, (service, state), folder)?;
         }
@@ -97,8 +105,12 @@ pub fn begin(
                 worker.since = Some(epoch);
             }
         }
-        (Begin::Empty { anew: is_fresh }, begun, _) => {
-            if let Some(mark) = mark.as_ref().filter(|_| is_fresh && !begun && !is_empty(folder)) {
+        (Begin::Empty { anew: is_fresh }, _, _) => {
+            if let Some(mark) = &mark
+                && is_fresh
+                && !has_begun
+                && !is_empty(folder)
+            {
                 // This board has missed that a service of this name was removed.
                 let why = preserve::why_removed(service, mark, "the files of a removed service");
                 preserve::set_aside(worker, (service, state), why, None)?;
@@ -107,6 +119,7 @@ pub fn begin(
             worker.since = Some(epoch);
         }
     }
+
     if worker.since.take_if(|since| *since == epoch).is_some() {
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
@@ -159,11 +172,13 @@ fn make_reachable(
         }
         resolved => drop(resolved?),
     }
+
     let Err(error) = worker.images.mount_image() else { return Ok(None) };
     let link = service.join(state);
     if is_own_link(&link) && (has_begun || matches!(begin, Begin::GoOn { .. })) {
         return Ok(Some(format!("its state folder cannot be mounted: {error}")));
     }
+
     tracing::error!(%error, "the btrfs image of a service cannot be used: it begins without it");
     worker.images.abandon_image(&link)?;
     Ok(None)
@@ -194,13 +209,15 @@ pub(crate) fn put_in_place(
     // The files are about to be replaced.
     worker.storage.manifests.previous = None;
     let replay = if worker.replays_log { Replay::ForStart } else { Replay::No };
-    let (link, root) = (&service.join(state), worker.storage.in_place().kept_root(id)?);
+    let link = &service.join(state);
+    let root = worker.storage.in_place().kept_root(id)?;
     if let Some(root) = root.as_ref().filter(|_| worker.site.can_be_live(state)) {
         return match worker.storage.begin_from_volume((id, root), state, replay) {
             Err(StorageError::Volume(error)) => Err(on_failed_fold(worker, id, error)),
             begun => Ok(begun?),
         };
     }
+
     if worker.site.is_live() && worker.storage.state(id).is_ok() {
         worker.storage.in_place().leave_live_folder()?;
     }
@@ -227,15 +244,17 @@ fn on_failed_fold(worker: &mut StoreWorker, id: CheckpointId, error: Error) -> F
     FolderError::Storage(error)
 }
 
+/// Writes the state `id` as plain files. If it turns out to be damaged, it is discarded.
 fn restore_in_place(
     worker: &mut StoreWorker,
     id: CheckpointId,
     link: &Path,
     folder: &Path,
 ) -> Result<(), FolderError> {
-    let placed = match is_own_link(link) {
-        true => worker.images.replace_link(link, |plain| worker.storage.write_state(id, plain)),
-        false => worker.storage.write_state(id, folder),
+    let placed = if is_own_link(link) {
+        worker.images.replace_link(link, |plain| worker.storage.write_state(id, plain))
+    } else {
+        worker.storage.write_state(id, folder)
     };
     if placed.as_ref().is_err_and(FolderError::is_loss) {
         worker.storage.discard_damaged(id)?;
@@ -249,15 +268,18 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         let path = path.to_owned();
         move |source| FolderError::Io { path, source }
     };
-    let (is_own, parent) = (folder.starts_with(service), folder.parent().unwrap_or(folder));
+    let is_own = folder.starts_with(service);
+    let parent = folder.parent().unwrap_or(folder);
     if !is_own {
         // If the folder above it is missing too, so is the disk.
         Folder::open(parent).map_err(failed(folder))?;
     }
+
     let real = Resolution::of(folder).map_err(failed(folder))?.real;
     Folder::open("/")
         .and_then(|root| root.make_folders(real.strip_prefix("/").unwrap_or(&real), 0o755))
         .map_err(failed(folder))?;
+
     let top = if is_own { service.ancestors().nth(2).unwrap_or(service) } else { parent };
     for path in folder.ancestors().skip(1).take_while(|path| path.starts_with(top)) {
         Folder::open(path).and_then(|path| path.sync()).map_err(failed(path))?;

@@ -2,9 +2,9 @@
 //!
 //! Every update ends in a start with another specification, whichever command has ordered it. So [`begin`] is the only
 //! place that makes such an *undo state*. The state is in the store of its instance, and shares its chunks with the others.
-//! For data [in place](super::in_place), it is one more kept root, and nothing is copied.
+//! For data [in place](crate::in_place), it is one more kept root, and nothing is copied.
 //!
-//! The node does not know an undo state. Its id is that of an [upload](super::uploads): no takeover chooses it, and an
+//! The node does not know an undo state. Its id is that of an [upload](crate::uploads): no takeover chooses it, and an
 //! order can name it on any board.
 
 use std::io::ErrorKind;
@@ -76,8 +76,10 @@ impl NextVersion {
     pub(crate) fn needs_undo_state(&self, worker: &StoreWorker) -> bool {
         let Some((present, _)) = worker.storage.catalog.writer() else { return false };
         let mut versions =
-            worker.storage.catalog.undo_list().states.into_iter().map(|it| it.version);
-        let older = versions.find(|it| [present, self.digest].contains(it)).unwrap_or(present);
+            worker.storage.catalog.undo_list().states.into_iter().map(|state| state.version);
+        let older =
+            versions.find(|version| [present, self.digest].contains(version)).unwrap_or(present);
+
         // A rollback that is ordered on another board encrypts the old version again, which changes its digest.
         let is_rollback =
             |board: &dyn Board| board.is_rollback(&worker.site.instance.service, self.digest);
@@ -98,9 +100,10 @@ pub fn begin(
     let known = worker.storage.catalog.writer();
     let mut old = known.filter(|(digest, _)| *digest != next.digest && next.days > 0);
     if let (Some(writer), Some(mark)) = (old, EpochMarker::read(service)?) {
-        let is_replaced = match mark.epoch == epoch {
-            true => mark.state != state,
-            false => matches!(begin, Begin::From(id) if id.is_given()),
+        let is_replaced = if mark.epoch == epoch {
+            mark.state != state
+        } else {
+            matches!(begin, Begin::From(id) if id.is_given())
         };
         if is_replaced && mark.epoch == writer.1 {
             old = None;
@@ -113,12 +116,15 @@ pub fn begin(
             }
         }
     }
+
     let begun = start::begin(worker, service, state, epoch, begin)?;
     if begun != Begun::Ready {
         return Ok(begun);
     }
+
     let has_written = |(_, under): &(Digest16, Epoch)| {
-        *under == epoch || next.continues && matches!(begin, Begin::From(id) if id.epoch == *under)
+        *under == epoch
+            || (next.continues && matches!(begin, Begin::From(id) if id.epoch == *under))
     };
     if let Some(writer) = old.filter(has_written)
         && let Err(why) = keep(worker, writer, next)
@@ -129,10 +135,12 @@ pub fn begin(
         }
         record_fault(worker, &why);
     }
+
     if begin == (Begin::Empty { anew: true }) && known.is_some_and(|(_, under)| under != epoch) {
         // This board has missed that a service of this name was removed.
         worker.storage.expire_undo_states(0, 0, None)?;
     }
+
     worker.storage.record_writer(Some((next.digest, epoch)));
     trial::before_start(service, epoch, next.stored.is_some())?;
     trial::tell_guard(&worker.site, next.stored.is_some())?;
@@ -148,6 +156,7 @@ pub fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)) {
     }
 }
 
+/// Stores the present data as an undo state, and lists it. `writer` is the version that has written it, with its epoch.
 fn keep(
     worker: &mut StoreWorker,
     writer: (Digest16, Epoch),
@@ -155,11 +164,13 @@ fn keep(
 ) -> Result<(), CaptureFailure> {
     // A state that cannot be listed would only take space.
     worker.storage.repaired_undo_list()?;
-    let ((version, epoch), instance) = (writer, worker.site.instance.clone());
-    let revision =
-        worker.site.board().and_then(|board| board.revision_of(&instance.service, version));
+    let (version, epoch) = writer;
+    let service = &worker.site.instance.service;
+    let revision = worker.site.board().and_then(|board| board.revision_of(service, version));
+
     let state = store(worker, next)?;
-    let (id, is_empty) = (state.id(), !has_file(&state)?);
+    let id = state.id();
+    let is_empty = !has_file(&state)?;
     let kept = UndoState { id, version, revision, epoch, at: unix_now(), age_s: 0, is_empty };
     Ok(worker.storage.change_undo_list(|catalog| {
         catalog.fault = None;
@@ -179,6 +190,7 @@ fn has_file(state: &State) -> Result<bool, StorageError> {
         State::Listed(manifest) => return Ok(manifest.files().next().is_some()),
         State::InPlace { root, .. } => (root, ROOT),
     };
+
     while let Some((number, node)) = root.next_node(last + 1)? {
         if node.kind == Kind::File {
             return Ok(true);
@@ -188,6 +200,7 @@ fn has_file(state: &State) -> Result<bool, StorageError> {
     Ok(false)
 }
 
+/// Gives the present data a state with a new id. The folder is read only if no stored state can serve.
 fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFailure> {
     let id = random_id();
     match next.stored.and_then(|id| worker.storage.state(id).ok()) {
@@ -202,6 +215,7 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
         }
         _ => {}
     }
+
     if next.has_log
         && let Some(mark) = EpochMarker::read(&worker.site.service)?
         && worker.storage.choose_for_update(&mark.state, next.allows_in_place)?
@@ -209,6 +223,7 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
         worker.storage.in_place().keep_at_rest(id)?;
         return Ok(worker.storage.state(id)?);
     }
+
     let root = folder_that_fits(worker)?.ok_or_else(|| FolderError::Io {
         path: worker.site.folder().to_owned(),
         source: ErrorKind::StorageFull.into(),

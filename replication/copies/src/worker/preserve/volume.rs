@@ -16,7 +16,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::tree::Root;
 
 use super::{move_aside, of_copy, set_aside_unless_older, why_last_copy};
-use crate::aside::{Aside, Why, link_tree, take_folder};
+use crate::aside::{Aside, Entry, Why, link_tree, take_folder};
 use crate::damage::Replay;
 use crate::disk::{RESERVE_BYTES, lacks_space};
 use crate::error::{FolderError, StorageError, failed};
@@ -43,8 +43,8 @@ impl StoreWorker {
             return true;
         }
         let service = &self.site.service;
-        let is_undecided = |it: &Superseded| it.recorded_epoch(service) >= Some(id.epoch);
-        EpochMarker::read(service).is_ok_and(|mark| mark.is_none_or(|it| it.epoch < id.epoch))
+        let is_undecided = |note: &Superseded| note.recorded_epoch(service) >= Some(id.epoch);
+        EpochMarker::read(service).is_ok_and(|mark| mark.is_none_or(|mark| mark.epoch < id.epoch))
             && !links::may_run(service)
             && !Superseded::ALL.iter().any(is_undecided)
     }
@@ -64,14 +64,17 @@ impl StoreWorker {
             return Err(FolderError::Unreachable("that had files that are set aside".to_owned()));
         }
         self.set_aside_before_fold(id, root)?;
+
         // Catching up discards what an interrupted transfer has staged.
         let resumes = self.site.is_live() && self.storage.volume_state.receiving.is_some();
-        if !(resumes && self.storage.volume()?.is_unchanged().unwrap_or(false)) {
+        let keeps_staged = resumes && self.storage.volume()?.is_unchanged().unwrap_or(false);
+        if !keeps_staged {
             self.storage.in_place().catch_up()?;
         }
         if self.site.live_state().is_some_and(|state| !self.site.can_take_folder_back(&state)) {
             self.storage.in_place().leave_live_folder()?;
         }
+
         let folds = self.set_unsent_aside(id, root)?;
         self.storage.volume_state.receiving = folds.then_some(id);
         Ok(folds)
@@ -87,24 +90,25 @@ impl StoreWorker {
         let about = format!("files of epoch {} that may have unsent writes", mark.epoch.0);
         let has_all_fsyncs = self.has_all_fsyncs(id.epoch, &mark);
         let was_stopped = Superseded::Edited.recorded_epoch(&self.site.service) == Some(mark.epoch);
-        if has_all_fsyncs && !was_stopped
-            || is_unpassed(&self.site.service, mark.epoch)
-            || Aside::of(&self.site.service)
-                .entries()
-                .iter()
-                .any(|it| it.note.why.about.starts_with(&about) && it.open().is_ok())
-        {
+
+        let is_all_sent = has_all_fsyncs && !was_stopped;
+        let is_copy =
+            |entry: &Entry| entry.note.why.about.starts_with(&about) && entry.open().is_ok();
+        let was_copied = || Aside::of(&self.site.service).entries().iter().any(is_copy);
+        if is_all_sent || is_unpassed(&self.site.service, mark.epoch) || was_copied() {
             return Ok(true);
         }
 
         // The service has changed further files on the other board. Only its last state here tells them from edits.
         let volume = self.storage.volume()?;
-        let (head, last) = (volume.head().clone(), volume.kept().last_key_value());
+        let head = volume.head().clone();
+        let last = volume.kept().last_key_value();
         let last = last.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
         let (base, why) = match last.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch) {
             Some((_, root)) => (root, format!("{about}: {}", Superseded::Edited.why().about)),
             None => (next.clone(), format!("{about}{}", only_differing(id))),
         };
+
         let unsent = Selection { root: &head, without: Some(&base) };
         match self.copy_aside(unsent, "", Why::new("unsent", why)) {
             Err(FolderError::SetAside { .. }) => Ok(false),
@@ -137,8 +141,8 @@ impl StoreWorker {
     /// A fold replaces the folder as a start does, so the same rules apply.
     fn set_aside_before_fold(&mut self, id: CheckpointId, root: &Root) -> Result<(), FolderError> {
         let Some(state) = self.site.live_state() else { return Ok(()) };
-        let (service, next) =
-            (self.site.service.clone(), State::InPlace { id, root: root.clone() });
+        let service = self.site.service.clone();
+        let next = State::InPlace { id, root: root.clone() };
         self.set_superseded_aside_for(id.epoch, Some(&next))?;
         let mark = EpochMarker::read(&service)?;
         set_aside_unless_older(self, (&service, &state), (mark.as_ref(), id.epoch), &next)
@@ -172,14 +176,16 @@ impl StoreWorker {
     ) -> Result<Selection<'a>, FolderError> {
         let all = Selection { root, without: None };
         let Some(State::InPlace { id, root: next }) = next else { return Ok(all) };
-        let goes_back = [Superseded::Restored, Superseded::Trial].map(|it| it.why().reason);
+
+        let goes_back = [Superseded::Restored, Superseded::Trial].map(|kind| kind.why().reason);
         // Without a marker, a start was interrupted.
         let is_urgent =
             goes_back.contains(&why.reason) || EpochMarker::read(&self.site.service)?.is_none();
         let bytes = all.bytes(self.storage.volume()?.trees())?;
-        if self.is_quick(bytes) || !is_urgent && self.fits(bytes) {
+        if self.is_quick(bytes) || (!is_urgent && self.fits(bytes)) {
             return Ok(all);
         }
+
         why.about += &only_differing(*id);
         Ok(Selection { root, without: Some(next) })
     }
@@ -195,10 +201,12 @@ impl StoreWorker {
         if is_empty(&service.join(state)) {
             return Ok(false);
         }
+
         let has_next = matches!(next, Some(State::InPlace { .. }));
         if self.site.can_take_folder_back(state) && (has_next || !self.waits_for_next_state()?) {
             self.storage.in_place().catch_up()?;
-            let (head, mut why) = (self.storage.volume()?.head().clone(), why.clone());
+            let head = self.storage.volume()?.head().clone();
+            let mut why = why.clone();
             let what = self.select(&head, next, &mut why)?;
             let name = state.rsplit('/').next().unwrap_or(state);
             match self.copy_aside(what, name, why) {
@@ -218,8 +226,8 @@ impl StoreWorker {
         name: &str,
         why: Why,
     ) -> Result<(), FolderError> {
-        let (bytes, path) =
-            (what.bytes(self.storage.volume()?.trees())?, self.site.service.clone());
+        let bytes = what.bytes(self.storage.volume()?.trees())?;
+        let path = self.site.service.clone();
         if bytes == 0 {
             return Ok(());
         }
@@ -228,6 +236,7 @@ impl StoreWorker {
             let source = io::Error::new(ErrorKind::StorageFull, why);
             return Err(FolderError::SetAside { path, source });
         }
+
         let _meter = self.site.meter(Phase::SetAside);
         let write =
             |to: &Path| self.storage.in_place().write_copy(what, to).map_err(io::Error::other);
@@ -246,11 +255,13 @@ impl StoreWorker {
 
     /// Sets the live folder of a removed service aside. Its store goes at the same time.
     pub(super) fn retire_live(&mut self, state: &str, why: Why) -> Result<bool, FolderError> {
-        let (service, mut packed) = (self.site.service.clone(), None);
+        let service = self.site.service.clone();
+        let mut packed = None;
         let is_wanted = self.unpack_last_copies(&mut packed).is_err() || self.has_older_states();
         if is_wanted && let Err(error) = self.storage.in_place().catch_up() {
             tracing::warn!(instance = %self.site.instance, %error, "its older states may be incomplete");
         }
+
         let store = is_wanted.then(|| self.why_store(packed));
         self.retire_volume(&service.join(state), store, |worker| {
             move_aside(worker, &service, state, why).map(drop)
@@ -268,13 +279,14 @@ impl StoreWorker {
         self.storage.fold_to((id, root), Replay::ForCopy)?;
         let is_wanted = self.unpack_full_state().is_err() || self.has_older_states();
         let store = is_wanted.then(|| self.why_store(None));
-        let (aside, folder) =
-            (Aside::of(&self.site.service), home(self.site.folder()).join(FOLDER));
-        self.retire_volume(&folder, store, |_| match is_empty(&folder) {
-            true => Ok(()),
-            false => {
-                take_folder(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder))
+
+        let aside = Aside::of(&self.site.service);
+        let folder = home(self.site.folder()).join(FOLDER);
+        self.retire_volume(&folder, store, |_| {
+            if is_empty(&folder) {
+                return Ok(());
             }
+            take_folder(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder))
         })
     }
 
@@ -285,19 +297,23 @@ impl StoreWorker {
         store: Option<Why>,
         take: impl FnOnce(&mut Self) -> Result<(), FolderError>,
     ) -> Result<(), FolderError> {
-        let (_meter, path) = (self.site.meter(Phase::SetAside), home(self.site.folder()));
+        let _meter = self.site.meter(Phase::SetAside);
+        let path = home(self.site.folder());
         let home = Folder::open(&path).map_err(failed(&path))?;
         if store.is_some() {
             let linked = Folder::open(folder).and_then(|from| link_tree(&from, &home, LINKED));
             linked.map_err(failed(folder))?;
         }
+
         self.storage.in_place().close_volume();
         take(self)?;
+
         if let Some(mut why) = store {
             why.about += ". They share files with the entry of its last data, so change only copies of those";
             self.move_store_aside(why)?;
             home.rename(LINKED, &home, FOLDER).and_then(|()| home.sync()).map_err(failed(&path))?;
         }
+
         self.must_stay = false;
         Ok(self.keep(&[])?)
     }
