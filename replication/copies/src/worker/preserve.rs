@@ -518,27 +518,6 @@ fn set_aside_unless_older(
     set_aside(worker, (service, state), Why::new("replaced", why), Some(next)).map(drop)
 }
 
-fn why_last_copy() -> Why {
-    Why::new("removed", "a copy of the removed service, which may lack the last writes")
-}
-
-/// Adds that the data is the state `id`.
-fn of_copy(id: CheckpointId, why: Why) -> Why {
-    Why {
-        about: format!("{}, state {}", why.about, ckpt(id)),
-        origin: Some(Origin::of_copy(id)),
-        ..why
-    }
-}
-
-/// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
-pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
-    if is_unpassed(service, mark.epoch) {
-        return Superseded::Unpassed.why();
-    }
-    Why::removed_folder(mark, about)
-}
-
 /// Sets the folder `old` aside, because the service file names another one.
 pub(super) fn change_folder(
     worker: &mut StoreWorker,
@@ -548,20 +527,6 @@ pub(super) fn change_folder(
     let about = format!("the state folder `{old}`, which the service file does not name");
     set_aside(worker, (service, old), Why::new("state-folder", about), None)?;
     forget_disk(service).map_err(failed(service))
-}
-
-/// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
-fn read_since(root: &Meta) -> Epoch {
-    let since = root.xattrs.iter().find(|xattr| xattr.name.0 == SINCE.as_bytes());
-    let number = since.and_then(|xattr| std::str::from_utf8(&xattr.value.0).ok()?.parse().ok());
-    Epoch(number.unwrap_or(0))
-}
-
-/// Records in the state that folders of earlier epochs are not older versions of it.
-pub(crate) fn store_since(state: &Path, epoch: Epoch) {
-    let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
-    // Some file systems have no attributes. Then a board must have seen the removal.
-    let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
 }
 
 /// Sets the content of a state folder aside, and returns whether it had any. `next` is the state that replaces it.
@@ -654,5 +619,40 @@ pub fn adopt_earlier(service: &Path) {
         if let Ok(Err(error)) = holder.map(|holder| aside.adopt(&holder, &start)) {
             tracing::warn!(%error, "data in {} cannot be listed", service.display());
         }
+    }
+}
+
+/// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
+fn read_since(root: &Meta) -> Epoch {
+    let since = root.xattrs.iter().find(|xattr| xattr.name.0 == SINCE.as_bytes());
+    let number = since.and_then(|xattr| std::str::from_utf8(&xattr.value.0).ok()?.parse().ok());
+    Epoch(number.unwrap_or(0))
+}
+
+/// Records in the state that folders of earlier epochs are not older versions of it.
+pub(crate) fn store_since(state: &Path, epoch: Epoch) {
+    let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
+    // Some file systems have no attributes. Then a board must have seen the removal.
+    let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
+}
+
+/// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
+pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
+    if is_unpassed(service, mark.epoch) {
+        return Superseded::Unpassed.why();
+    }
+    Why::removed_folder(mark, about)
+}
+
+fn why_last_copy() -> Why {
+    Why::new("removed", "a copy of the removed service, which may lack the last writes")
+}
+
+/// Adds that the data is the state `id`.
+fn of_copy(id: CheckpointId, why: Why) -> Why {
+    Why {
+        about: format!("{}, state {}", why.about, ckpt(id)),
+        origin: Some(Origin::of_copy(id)),
+        ..why
     }
 }

@@ -126,6 +126,16 @@ pub fn begin(
     finish(service, state, epoch)
 }
 
+/// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
+pub fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
+    let service = worker.site.service.clone();
+    let mark = EpochMarker::read(&service).ok().flatten();
+    if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
+        // The capture reports a missing folder.
+        let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
+    }
+}
+
 /// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by
 /// then. That marker is removed, so that the folder is set aside.
 fn marker_for(
@@ -139,23 +149,6 @@ fn marker_for(
         }
         (mark, _) => Ok(mark),
     }
-}
-
-/// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
-pub fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
-    let service = worker.site.service.clone();
-    let mark = EpochMarker::read(&service).ok().flatten();
-    if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
-        // The capture reports a missing folder.
-        let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
-    }
-}
-
-/// Marks a folder that is ready for `epoch`.
-fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderError> {
-    remember_disk(service, state)?;
-    EpochMarker { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
-    Ok(Begun::Ready)
 }
 
 /// Checks the links in the path to the state folder, and mounts a btrfs image of an earlier release. Returns why the service must wait.
@@ -188,15 +181,6 @@ fn make_reachable(
 fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
     let Some(newest) = worker.storage.all_states()?.pop() else { return Ok(false) };
     Ok(worker.storage.state(newest).is_ok_and(|state| !state.is_empty()))
-}
-
-/// Makes an empty state folder, unless there is one.
-fn make_empty(service: &Path, state: &str) -> Result<(), FolderError> {
-    let link = service.join(state);
-    if let Some(parent) = link.parent().filter(|_| Folder::open(&link).is_err()) {
-        make(service, parent)?;
-    }
-    make(service, StateFolder::find(service, state)?.path())
 }
 
 /// Replaces the state folder with a state from the store. `folder` is its path without links.
@@ -262,6 +246,15 @@ fn restore_in_place(
     placed
 }
 
+/// Makes an empty state folder, unless there is one.
+fn make_empty(service: &Path, state: &str) -> Result<(), FolderError> {
+    let link = service.join(state);
+    if let Some(parent) = link.parent().filter(|_| Folder::open(&link).is_err()) {
+        make(service, parent)?;
+    }
+    make(service, StateFolder::find(service, state)?.path())
+}
+
 /// Makes `folder` and its name durable. It is somewhere in `service`, or where a link leads to.
 fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
     let failed = |path: &Path| {
@@ -285,4 +278,11 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         Folder::open(path).and_then(|path| path.sync()).map_err(failed(path))?;
     }
     Ok(())
+}
+
+/// Marks a folder that is ready for `epoch`.
+fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderError> {
+    remember_disk(service, state)?;
+    EpochMarker { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
+    Ok(Begun::Ready)
 }

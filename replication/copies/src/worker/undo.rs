@@ -178,28 +178,6 @@ fn keep(
     })?)
 }
 
-/// Tells the operator that a version starts without an undo state.
-fn record_fault(worker: &mut StoreWorker, error: &CaptureFailure) {
-    tracing::error!(instance = %worker.site.instance, %error, "its data from before the update is not kept");
-    // On a full disk, only the log has it.
-    let _ = worker.storage.change_undo_list(|catalog| catalog.fault = Some(error.to_string()));
-}
-
-fn has_file(state: &State) -> Result<bool, StorageError> {
-    let (root, mut last) = match state {
-        State::Listed(manifest) => return Ok(manifest.files().next().is_some()),
-        State::InPlace { root, .. } => (root, ROOT),
-    };
-
-    while let Some((number, node)) = root.next_node(last + 1)? {
-        if node.kind == Kind::File {
-            return Ok(true);
-        }
-        last = number;
-    }
-    Ok(false)
-}
-
 /// Gives the present data a state with a new id. The folder is read only if no stored state can serve.
 fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFailure> {
     let id = random_id();
@@ -231,11 +209,6 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
     capture_at_rest(&mut worker.storage, &root, with_upload_id).map(State::Listed)
 }
 
-pub(crate) fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {
-    let mark = EpochMarker::read(&worker.site.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
-    Ok(folder::in_use(&worker.site.service, &mark)?)
-}
-
 /// The state folder. None: its files do not fit, even if they share all chunks of the store.
 fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
     let root = state_folder(worker)?;
@@ -244,4 +217,31 @@ fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, Capture
         .saturating_sub(worker.storage.manifests.store()?.used_bytes())
         .saturating_add(RESERVE_BYTES);
     Ok((!lacks_space(worker.site.folder(), needed)).then_some(root))
+}
+
+pub(crate) fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {
+    let mark = EpochMarker::read(&worker.site.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
+    Ok(folder::in_use(&worker.site.service, &mark)?)
+}
+
+fn has_file(state: &State) -> Result<bool, StorageError> {
+    let (root, mut last) = match state {
+        State::Listed(manifest) => return Ok(manifest.files().next().is_some()),
+        State::InPlace { root, .. } => (root, ROOT),
+    };
+
+    while let Some((number, node)) = root.next_node(last + 1)? {
+        if node.kind == Kind::File {
+            return Ok(true);
+        }
+        last = number;
+    }
+    Ok(false)
+}
+
+/// Tells the operator that a version starts without an undo state.
+fn record_fault(worker: &mut StoreWorker, error: &CaptureFailure) {
+    tracing::error!(instance = %worker.site.instance, %error, "its data from before the update is not kept");
+    // On a full disk, only the log has it.
+    let _ = worker.storage.change_undo_list(|catalog| catalog.fault = Some(error.to_string()));
 }
