@@ -177,13 +177,8 @@ pub(crate) fn hide_store_again(site: &Site) -> io::Result<()> {
     remove_checked(store)?;
     let states_in = |root: &Path| {
         let opened = Store::open_to_read(root).ok()?;
-        Some(
-            opened
-                .states(STATES)
-                .iter()
-                .map(|state| to_checkpoint_id(state.ckpt))
-                .collect::<Vec<_>>(),
-        )
+        let states = opened.states(STATES);
+        Some(states.iter().map(|state| to_checkpoint_id(state.ckpt)).collect::<Vec<_>>())
     };
     if states_in(store).is_some_and(|states| states.is_empty()) {
         return fs::remove_dir_all(store.join(STATES));

@@ -56,23 +56,9 @@ pub fn begin(
         }
     }
 
-    // An empty mount point looks like a service without data, and must never replace the data.
     let found = StateFolder::find(service, state)?;
-    if !matches!(begin, Begin::Empty { .. }) {
-        match found.identify() {
-            FolderMatch::Missing(why) | FolderMatch::New(why)
-                if has_begun || matches!(begin, Begin::GoOn { .. }) =>
-            {
-                return Ok(Begun::Missing(why));
-            }
-            // A restore without the disk would use up the SD card, and the mount would hide the files when the disk is
-            // back.
-            FolderMatch::Missing(why) => return Err(FolderError::Missing(why)),
-            FolderMatch::Empty(why) if has_begun && had_files(worker)? => {
-                return Ok(Begun::Missing(why));
-            }
-            FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => {}
-        }
+    if let Some(why) = check_identity(worker, &found, begin, has_begun)? {
+        return Ok(Begun::Missing(why));
     }
 
     preserve::before_begin(worker, epoch, begin)?;
@@ -175,6 +161,29 @@ fn make_reachable(
     tracing::error!(%error, "the btrfs image of a service cannot be used: it begins without it");
     worker.images.abandon_image(&link)?;
     Ok(None)
+}
+
+/// Checks that `found` is the folder in which the service ran. Returns why the service must wait.
+///
+/// An empty mount point looks like a service without data, and must never replace the data.
+fn check_identity(
+    worker: &mut StoreWorker,
+    found: &StateFolder,
+    begin: Begin,
+    has_begun: bool,
+) -> Result<Option<String>, FolderError> {
+    if matches!(begin, Begin::Empty { .. }) {
+        return Ok(None);
+    }
+
+    let needs_folder = has_begun || matches!(begin, Begin::GoOn { .. });
+    match found.identify() {
+        FolderMatch::Missing(why) | FolderMatch::New(why) if needs_folder => Ok(Some(why)),
+        // A restore without the disk would use up the SD card, and the mount would hide the files when the disk is back.
+        FolderMatch::Missing(why) => Err(FolderError::Missing(why)),
+        FolderMatch::Empty(why) if has_begun && had_files(worker)? => Ok(Some(why)),
+        FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => Ok(None),
+    }
 }
 
 /// Whether the newest state in the store has files.
