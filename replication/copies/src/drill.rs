@@ -234,6 +234,7 @@ fn check_space(folder: &Folder, needed: u64) -> Result<()> {
 
 /// Writes the newest state with a manifest and the log after it to a folder, and checks each chunk. The store and the log grow
 /// meanwhile.
+#[warn(clippy::disallowed_methods)]
 fn copy_manifest(store: &Path, folder: &Folder, to: &Path) -> Result<bool> {
     if Folder::open(store).is_err() {
         return Ok(false);

@@ -3,6 +3,8 @@
 //! The service is not frozen. Its file server holds changes back for the last scan, and begins a new segment at that
 //! moment.
 
+#![warn(clippy::disallowed_methods)]
+
 pub(crate) mod priority;
 
 use std::collections::BTreeSet;

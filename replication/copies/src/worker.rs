@@ -2,6 +2,8 @@
 //!
 //! These modules decide what happens to the state folder. [`Storage`] holds the states.
 
+#![warn(clippy::disallowed_methods)]
+
 pub mod fallback;
 pub mod preserve;
 pub mod start;
