@@ -295,7 +295,10 @@ impl Storage {
     }
 
     /// The states in place apart from `newest`, in the order in which they give way.
-    fn least_needed(&mut self, newest: CkptId) -> Result<Vec<Entry<CkptId>>, StorageError> {
+    pub(crate) fn least_needed(
+        &mut self,
+        newest: CkptId,
+    ) -> Result<Vec<Entry<CkptId>>, StorageError> {
         let older = self.volume()?.kept().iter().filter(|(id, _)| **id != newest);
         let sizes: Vec<_> =
             older.map(|(id, root)| (*id, root.totals().map_or(0, |totals| totals.bytes))).collect();

@@ -167,3 +167,51 @@ async fn states_outlive_a_move_of_the_folder_to_another_disk() {
     fs::remove_dir_all(disk).unwrap();
     assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
 }
+
+#[tokio::test]
+async fn history_gives_way_before_the_states_that_somebody_has_asked_for() {
+    use crate::kept::undo_list::UndoState;
+    use crate::kept::{Expiry, Reason};
+    use crate::state::ckpt;
+
+    let home = Home::new();
+    let (_all, queue) = migrated(&home).await;
+    let (checkpoint, lent, plain, newest) = (id(1, 2), id(1, 3), id(1, 4), id(1, 5));
+    let undo = CheckpointId::given(7);
+
+    let entries = on(&queue, move |worker| {
+        let storage = &mut worker.storage;
+        let root = storage.volume().unwrap().head().clone();
+        for state in [lent, plain, newest, undo] {
+            storage.volume().unwrap().keep_as(ckpt(state), &root).unwrap();
+        }
+
+        let (version, epoch) = (hedgerow_core::base::id::Digest16([1; 16]), Epoch(1));
+        let listed = UndoState {
+            id: undo,
+            version,
+            revision: None,
+            epoch,
+            at: 0,
+            age_s: 0,
+            is_empty: false,
+        };
+        storage.change_undo_list(|list| list.add(listed)).unwrap();
+        storage.catalog.record_checkpoints(&[checkpoint]);
+        let _pin = storage.catalog.pins.add(lent);
+        storage.least_needed(ckpt(newest)).unwrap()
+    });
+
+    let entries = entries.await;
+    let week = Expiry::After(std::time::Duration::from_secs(7 * 24 * 3600));
+    assert_eq!(
+        Vec::from_iter(entries.iter().map(|entry| (entry.data, entry.reason, entry.expiry))),
+        [
+            (ckpt(plain), Reason::History, Expiry::Replaced),
+            (ckpt(undo), Reason::BeforeUpdate, week),
+            (ckpt(checkpoint), Reason::Checkpoint, Expiry::Released),
+            (ckpt(lent), Reason::Lent, Expiry::Released),
+        ]
+    );
+    assert!(entries.iter().all(|entry| entry.bytes > 0));
+}
