@@ -2,6 +2,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+#[expect(clippy::disallowed_methods, reason = "no service can reach a store")]
 mod space;
 mod tail;
 

@@ -30,6 +30,9 @@ pub struct PinnedState {
     _pin: Pin,
 }
 
+/// Makes one message of chunks.
+type Encode = fn(&[Vec<u8>]) -> Result<Vec<u8>, StoreError>;
+
 /// One part of a pinned state.
 pub struct Offer {
     pub part: Part,
@@ -102,7 +105,7 @@ impl PinnedState {
         &self,
         offer: &Offer,
         ids: Vec<ChunkId>,
-        encode: fn(&[Vec<u8>]) -> Result<Vec<u8>, StoreError>,
+        encode: Encode,
     ) -> Result<Vec<u8>, StorageError> {
         let state = self.state.clone();
         let slots: Vec<_> = ids.iter().filter_map(|id| offer.slots.get(id).copied()).collect();

@@ -262,7 +262,7 @@ fn many_files_of_whole_pages_do_not_separate_an_encrypted_database_from_its_wal(
     }
 
     let (stream, saved) =
-        (stream.into_inner().unwrap(), File::create_new(fixture.path("saved")).ok());
+        (stream.into_inner().unwrap(), fs::File::create_new(fixture.path("saved")).ok());
     let shape = (Shape::Archive, false);
     unpack_into_data(&fixture.root, "/dest", shape, &stream[..], saved, (true, true)).unwrap();
     assert!(fixture.path("dest/app.db-wal").exists());

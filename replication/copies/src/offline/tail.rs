@@ -29,6 +29,7 @@ pub(super) struct WithTail {
 
 impl WithTail {
     /// Needs space for the state twice in the [`scratch`] folder.
+    #[expect(clippy::disallowed_methods, reason = "the operator chooses the scratch folder")]
     pub(super) fn of(
         state: &SealedManifest,
         chunks: &dyn ChunkSource,

@@ -10,7 +10,7 @@ use std::path::Path;
 use hedgerow::control::schema::{BoardRole, Status};
 use hedgerow::net::Home;
 use hedgerow::orders::{Error, StateAt, StateReader};
-use hedgerow_copies::offline::Unreadable;
+use hedgerow_copies::offline::{Stored, Unreadable};
 use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::CkptId;
 use hedgerow_volume::parts::Source;
