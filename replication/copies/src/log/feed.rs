@@ -65,6 +65,24 @@ struct Entry {
     pushes: BTreeMap<NodeId, Push>,
 }
 
+/// What one round of [`Feed::report`] has to do.
+struct Round {
+    reports: Vec<LogReport>,
+    segments: Option<SegmentsInUse>,
+    /// Whether the file server has not got the last answer.
+    has_unsent: bool,
+    /// Whether the next report must not wait for an event.
+    changes_with_time: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SegmentsInUse {
+    /// The first one that a target needs.
+    oldest: Option<CkptId>,
+    /// The one that the file server writes.
+    open: CkptId,
+}
+
 impl Feeds {
     pub(crate) fn new(stores: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
         let (swarm, by_instance, targets, running, repairs) = Default::default();
@@ -350,27 +368,15 @@ impl Feed {
     async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>, service: PathBuf) {
         let (mut reported, mut cleaned, mut captured_bytes) = (Reported::default(), None, None);
         loop {
+            // A capture that reads on counts as progress. None is below each number, so its start counts too.
             let bytes = progress::of(&service).remove(&Phase::Capture);
-            if std::mem::replace(&mut captured_bytes, bytes) < bytes {
+            if bytes > captured_bytes {
                 self.shared().ledger.on_capture(None, ledger_time());
             }
+            captured_bytes = bytes;
 
-            let (reports, segments, has_unsent, has_ages) = {
-                let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
-                let off = *is_off && !ledger.has_server();
-                let now = ledger_time();
-                let needed = ledger.oldest_needed(targets).map(ckpt);
-                let segments = ledger.end().map(|end| (needed, for_log(end).state));
-                let report = LogReport { off, ..ledger.report(now) };
-                let due = ledger.due_bypass(now);
-
-                // These change with time alone, so the next report must not wait for an event.
-                let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
-                let is_bypass_pending = ledger.is_bypassed() && due.is_none();
-                let has_ages = report.waits_ms > 0 || is_lagging || is_bypass_pending;
-                (reported.advance(report, due), segments, unsent.is_some(), has_ages)
-            };
-
+            let Round { reports, segments, has_unsent, changes_with_time } =
+                self.next_round(&mut reported);
             for report in reports {
                 let input =
                     Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
@@ -378,16 +384,10 @@ impl Feed {
                 let _ = inputs.send(input).await;
             }
 
-            if let Some((needed, open)) = segments.filter(|_| segments != cleaned) {
+            if let Some(in_use) = segments.filter(|_| segments != cleaned) {
                 cleaned = segments;
                 let feed = self.clone();
-                drop(spawn_blocking(move || {
-                    // After an error, the cleanup for the next state removes the segments.
-                    let _ = remove_old(&feed.folder, needed, open);
-                    let free =
-                        statvfs(feed.folder.path()).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
-                    feed.update(|shared| shared.ledger.free_bytes = free);
-                }));
+                drop(spawn_blocking(move || feed.clean_up(in_use)));
             }
 
             tokio::select! {
@@ -397,10 +397,37 @@ impl Feed {
             if has_unsent {
                 // Each update sends the unsent answer again.
                 self.update(|_| ());
-            } else if !has_ages {
+            } else if !changes_with_time {
                 self.changed.notified().await;
             }
         }
+    }
+
+    /// Reads the ledger once, under its lock.
+    fn next_round(&self, reported: &mut Reported) -> Round {
+        let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
+        let now = ledger_time();
+        let report = LogReport { off: *is_off && !ledger.has_server(), ..ledger.report(now) };
+        let due_bypass = ledger.due_bypass(now);
+
+        let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
+        let is_bypass_pending = ledger.is_bypassed() && due_bypass.is_none();
+        let oldest = ledger.oldest_needed(targets).map(ckpt);
+        Round {
+            changes_with_time: report.waits_ms > 0 || is_lagging || is_bypass_pending,
+            reports: reported.advance(report, due_bypass),
+            segments: ledger.end().map(|end| SegmentsInUse { oldest, open: for_log(end).state }),
+            has_unsent: unsent.is_some(),
+        }
+    }
+
+    /// Removes the other segments, and measures the free space. Blocks.
+    fn clean_up(&self, in_use: SegmentsInUse) {
+        // After an error, the cleanup for the next state removes the segments.
+        let _ = remove_old(&self.folder, in_use.oldest, in_use.open);
+
+        let free = statvfs(self.folder.path()).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
+        self.update(|shared| shared.ledger.free_bytes = free);
     }
 }
 

@@ -155,6 +155,17 @@ struct Mailbox {
     is_closed: bool,
 }
 
+/// What the thread of a session does next.
+enum Work {
+    /// `held` is as in the [`Mailbox`].
+    Batch {
+        held: CkptId,
+        records: Vec<(Records, Vec<u8>)>,
+    },
+    Idle,
+    End,
+}
+
 /// Why a session has ended.
 #[derive(Debug, thiserror::Error)]
 enum InboxError {
@@ -269,46 +280,29 @@ impl Session {
 
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
-        let (mut inbox, mut known) = (None::<Inbox>, None);
+        let (mut inbox, mut last_held) = (None::<Inbox>, None);
         let mut confirmed = Confirmed::open(folder);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
 
         loop {
-            let is_idle = |mailbox: &mut Mailbox| {
-                !mailbox.is_closed && mailbox.held == known && mailbox.records.is_empty()
+            let (held, arrived) = match self.next_work(last_held)? {
+                Work::End => return Ok(()),
+                Work::Idle => {
+                    inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
+                    continue;
+                }
+                Work::Batch { held, records } => (held, records),
             };
-            let (mut mailbox, waited) = self
-                .posted
-                .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
-                .unwrap_or_else(PoisonError::into_inner);
-            if mailbox.is_closed {
-                return Ok(());
-            }
-            if waited.timed_out() {
-                drop(mailbox);
-                inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
-                continue;
-            }
-
-            let held = mailbox.held.ok_or(InboxError::TooEarly)?;
-            let arrived = take(&mut mailbox.records);
-            mailbox.waiting_bytes = 0;
-            self.credit(&mut mailbox);
-            drop(mailbox);
 
             let inbox = match &mut inbox {
                 Some(inbox) => inbox,
                 None => inbox.insert(open_inbox(folder, held)?),
             };
             inbox.skip_to(held);
-
-            // The previous state and its log are kept, in case the newest state cannot be read.
-            if let Some(before) = known.replace(held).filter(|before| *before != held) {
-                let segments = log::segments(&folder.inbox())?;
-                let mut spare = segments.into_iter().filter(|(id, _)| before <= *id && *id < held);
-                let is_long = spare.any(|(_, bytes)| bytes > SPARE_BYTES_MAX);
-                inbox.remove_before(if is_long { held } else { before });
+            if let Some(before) = last_held.filter(|before| *before != held) {
+                remove_old_segments(folder, inbox, before, held)?;
             }
+            last_held = Some(held);
 
             let arrived_bytes: u64 = arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum();
             reclaim_space_for_log(folder.path(), arrived_bytes);
@@ -327,6 +321,43 @@ impl Session {
             confirmed.raise_to(synced);
         }
     }
+
+    /// Waits for records, or for a newer state than `last_held`.
+    fn next_work(&self, last_held: Option<CkptId>) -> Result<Work, InboxError> {
+        let is_idle = |mailbox: &mut Mailbox| {
+            !mailbox.is_closed && mailbox.held == last_held && mailbox.records.is_empty()
+        };
+        let (mut mailbox, waited) = self
+            .posted
+            .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
+            .unwrap_or_else(PoisonError::into_inner);
+        if mailbox.is_closed {
+            return Ok(Work::End);
+        }
+        if waited.timed_out() {
+            return Ok(Work::Idle);
+        }
+
+        let held = mailbox.held.ok_or(InboxError::TooEarly)?;
+        let records = take(&mut mailbox.records);
+        mailbox.waiting_bytes = 0;
+        self.credit(&mut mailbox);
+        Ok(Work::Batch { held, records })
+    }
+}
+
+/// The state `held` has followed `before`. The log of that one stays unless it is long, in case `held` cannot be read.
+fn remove_old_segments(
+    folder: &LogFolder,
+    inbox: &mut Inbox,
+    before: CkptId,
+    held: CkptId,
+) -> Result<(), InboxError> {
+    let segments = log::segments(&folder.inbox())?;
+    let mut spare = segments.into_iter().filter(|(id, _)| (before..held).contains(id));
+    let is_long = spare.any(|(_, bytes)| bytes > SPARE_BYTES_MAX);
+    inbox.remove_before(if is_long { held } else { before });
+    Ok(())
 }
 
 /// Writes to a removed file still succeed, but a takeover would not find them.

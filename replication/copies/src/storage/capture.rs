@@ -32,7 +32,7 @@ use crate::layout::STATES;
 use crate::manifests::Tracked;
 use crate::progress::{Meter, Phase};
 use crate::scans::priority::PriorityGuard;
-use crate::scans::{Freezer, check_frozen};
+use crate::scans::{Freezer, Frozen, check_frozen};
 use crate::state::{StateSize, ckpt, page_bytes, state_bytes, wall_ns};
 use crate::storage::Storage;
 
@@ -123,64 +123,97 @@ fn by_reading(
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
 
+    // The first scan reads most of the changes while the service runs.
     let mut draft = store.begin(STATES)?;
     let began = Instant::now();
-    let ready = scan(folder, &mut draft, freezer, false);
+    let first_scan = scan(folder, &mut draft, freezer, false);
 
-    let raised = PriorityGuard::begin();
-    // After this point, every error leaves chunks behind that were never stored.
-    let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
-    let frozen = frozen.inspect_err(|_| folder.doubt())?;
-    let since = Instant::now();
-    let read = scan(folder, &mut draft, freezer, true);
-    if may_skip && read.is_ok() {
+    // From here on, an error leaves chunks behind that were never stored, so the folder must be read again.
+    let priority = PriorityGuard::begin();
+    let pause = first_scan.and_then(|()| Pause::begin(freezer)).inspect_err(|_| folder.doubt())?;
+    let last_scan = scan(folder, &mut draft, freezer, true);
+    if may_skip && last_scan.is_ok() {
         folder.rest(wall_ns(), || freezer.shared_mappings());
     }
 
-    let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
-    let thaw = || frozen.iter().for_each(|frozen| frozen.thaw());
-    if !last || read.is_err() || !stayed_frozen {
-        thaw();
+    // Only after its last capture may the service wait for the disk.
+    let stayed_frozen = pause.has_lasted();
+    if !last || last_scan.is_err() || !stayed_frozen {
+        pause.end();
     }
-    drop(raised);
-    let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
-    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+    drop(priority);
+    let paused_for = pause.length();
 
-    let stored = read.and_then(|()| {
+    let unchanged_state = last_scan.and_then(|()| {
         check_consistent(folder.report(), stayed_frozen)?;
-        if let Some(state) = known.filter(|_| !folder.has_changed()) {
-            return Ok((state.clone(), true));
-        }
-        let ancestor = tracked.state.as_ref().map(SealedManifest::hash);
-        let state = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
-        let _durable = draft.commit(&state)?;
-        Ok((state, false))
+        Ok(known.filter(|_| !folder.has_changed()))
     });
+    let unchanged = matches!(unchanged_state, Ok(Some(_)));
+    let stored = unchanged_state.and_then(|same| match same {
+        Some(state) => Ok(state.clone()),
+        None => commit(folder, draft, id, tracked.state.as_ref()),
+    });
+    let state = stored.inspect_err(|_| {
+        pause.end();
+        folder.doubt();
+    })?;
+    if last && !pause.stays() {
+        pause.end();
+    }
 
-    match stored {
-        Ok((state, unchanged)) => {
-            if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
-                thaw();
-            }
+    let (bytes, size) = (state_bytes(&state), StateSize::of(&state));
+    let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
+    let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
+    // `stood_us` is how long the service was paused. Benchmarks read this log field.
+    tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
 
-            let bytes = state_bytes(&state);
-            let size = StateSize::of(&state);
-            let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
-            let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
-            // `stood_us` is how long the service was paused. Benchmarks read this log field.
-            tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
+    tracked.state = Some(state);
+    if !unchanged {
+        storage.check_for_loss(id, size);
+    }
+    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+    Ok(Capture { bytes, stood_ms, unchanged })
+}
 
-            tracked.state = Some(state);
-            if !unchanged {
-                storage.check_for_loss(id, size);
-            }
-            Ok(Capture { bytes, stood_ms: paused_ms, unchanged })
-        }
-        Err(error) => {
-            thaw();
-            folder.doubt();
-            Err(error)
-        }
+/// Makes what the scans have read the durable state `id`.
+fn commit(
+    folder: &mut TrackedFolder,
+    draft: Draft<'_>,
+    id: CheckpointId,
+    ancestor: Option<&SealedManifest>,
+) -> Result<SealedManifest, CaptureFailure> {
+    let state = folder.seal(ckpt(id), Layer::Instance, ancestor.map(SealedManifest::hash))?;
+    let _durable = draft.commit(&state)?;
+    Ok(state)
+}
+
+/// The time in which a service is frozen for a scan.
+struct Pause {
+    /// None: the service does not run.
+    frozen: Option<Box<dyn Frozen>>,
+    since: Instant,
+}
+
+impl Pause {
+    fn begin(freezer: &dyn Freezer) -> Result<Self, CaptureFailure> {
+        let frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
+        Ok(Self { frozen, since: Instant::now() })
+    }
+
+    fn has_lasted(&self) -> bool {
+        self.frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen())
+    }
+
+    fn stays(&self) -> bool {
+        self.frozen.as_ref().is_none_or(|frozen| frozen.stays())
+    }
+
+    fn length(&self) -> Duration {
+        self.frozen.as_ref().map_or(Duration::ZERO, |_| self.since.elapsed())
+    }
+
+    fn end(&self) {
+        self.frozen.iter().for_each(|frozen| frozen.thaw());
     }
 }
 

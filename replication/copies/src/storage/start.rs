@@ -30,18 +30,21 @@ impl Storage {
     ) -> Result<(), StorageError> {
         self.in_place().check_files()?;
         let was_live = self.site.is_live_in(state);
+
+        // Only a private folder can be folded, and only from a head that matches its files.
         self.in_place().catch_up()?;
         self.in_place().take_folder_back()?;
 
         let before = self.volume()?.head().clone();
         let folded = self.fold_to((id, root), replay);
-        // A start that fails replaces nothing: a later restore sets these files aside.
+        // A start that fails replaces nothing, so the service gets its files back. A later restore sets them aside.
         if folded.is_err() && was_live && *self.volume()?.head() == before {
             self.volume()?.abort()?;
             self.in_place().give_folder(state)?;
         }
         let taints = folded?;
 
+        // Damage is recorded before the service can use the files.
         if let Some(file) = self.damaged_file() {
             DamageLog(&self.site)
                 .record_damage_in_use(&format!("it has started here with damage in {file}"));

@@ -26,7 +26,7 @@ use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use crate::aside::{Aside, Origin, Why, open_parent, take_folder};
+use crate::aside::{Aside, Entry, Origin, Why, open_parent, take_folder};
 use crate::damage::Replay;
 use crate::disk::{LOST_AND_FOUND, RESERVE_BYTES, lacks_space};
 use crate::error::{FolderError, failed};
@@ -50,6 +50,14 @@ const BEFORE_SINCE: &str =
     "the files that the service had here before it was taken over, removed or recovered";
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
+
+/// What happens if the write log cannot be applied to a state that is set aside.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BadLog {
+    /// The caller then keeps the store, with the log in it.
+    Fails,
+    IsSetAside,
+}
 
 /// A state folder, from which parts can be set aside.
 #[derive(Debug)]
@@ -105,7 +113,7 @@ impl StoreWorker {
         if !self.storage.stored_states()?.contains(&id) {
             return Ok(());
         }
-        self.unpack(id, why, false, None)
+        self.unpack(id, why, BadLog::IsSetAside, None)
     }
 
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
@@ -128,7 +136,7 @@ impl StoreWorker {
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
             Some(id) => {
                 let next = self.storage.state(base).ok();
-                self.unpack(id, Superseded::Restored.why(), false, next.as_ref())
+                self.unpack(id, Superseded::Restored.why(), BadLog::IsSetAside, next.as_ref())
             }
             None => Ok(()),
         }
@@ -350,7 +358,8 @@ impl StoreWorker {
     /// If that fails for the newest state, `packed` names it.
     fn unpack_last_copies(&mut self, packed: &mut Option<CheckpointId>) -> Result<(), FolderError> {
         if let Some(id) = self.last_copy()? {
-            self.unpack(id, why_last_copy(), true, None).inspect_err(|_| *packed = Some(id))?;
+            self.unpack(id, why_last_copy(), BadLog::Fails, None)
+                .inspect_err(|_| *packed = Some(id))?;
         }
         self.unpack_full_state()
     }
@@ -358,7 +367,7 @@ impl StoreWorker {
     fn unpack_full_state(&mut self) -> Result<(), FolderError> {
         let all = self.storage.stored_states()?;
         let full = self.storage.catalog.full_state().filter(|id| all.contains(id));
-        full.map_or(Ok(()), |id| self.unpack(id, why_last_copy(), true, None))
+        full.map_or(Ok(()), |id| self.unpack(id, why_last_copy(), BadLog::Fails, None))
     }
 
     /// The newest state, if it is newer than the folder here.
@@ -374,67 +383,94 @@ impl StoreWorker {
     }
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
-    /// that this board has received after it: those writes were acknowledged. With `needs_log`, a log that cannot be
-    /// applied is an error, so that the caller can keep the store with the log in it. Otherwise such a log is set
-    /// aside too. `next` is as for [`set_aside`].
+    /// that this board has received after it: those writes were acknowledged. `next` is as for [`set_aside`].
     fn unpack(
         &mut self,
         id: CheckpointId,
         why: Why,
-        needs_log: bool,
+        on_bad_log: BadLog,
         next: Option<&State>,
     ) -> Result<(), FolderError> {
         let mut why = of_copy(id, why);
         let state = self.storage.state(id)?;
-        let aside = Aside::of(&self.site.service);
-        let place = self.site.folder().to_owned();
         let is_newest = self.storage.stored_states()?.last() == Some(&id);
         let has_log = is_newest && !is_empty(&self.site.log_folder().inbox());
+        let replay = if has_log { Replay::ForCopy } else { Replay::No };
 
         let has_nothing = state.is_empty() && !has_log;
-        let is_same = |old: &Why| old.origin == why.origin && old.about.starts_with(&why.about);
-        if has_nothing || aside.entries().iter().any(|entry| is_same(&entry.note.why)) {
+        let is_same = |entry: &Entry| {
+            entry.note.why.origin == why.origin && entry.note.why.about.starts_with(&why.about)
+        };
+        if has_nothing || Aside::of(&self.site.service).entries().iter().any(is_same) {
             return Ok(());
         }
 
+        // Of a large state in place, only the files that differ from `next` are set aside. `why` then says so.
         if let State::InPlace { root, .. } = &state
             && !self.site.is_live()
-            && let without @ Some(_) = self.select(root, next, &mut why)?.without
         {
-            // Only a fold shows which files the log changes.
-            let replay = if has_log { Replay::ForCopy } else { Replay::No };
-            if self.storage.fold_to((id, root), replay).is_err() {
-                self.copy_aside(Selection { root, without }, "", why)?;
-                if has_log {
-                    self.set_log_aside(id).map_err(failed(&place))?;
-                }
-                return Ok(());
+            let files = self.select(root, next, &mut why)?;
+            if files.without.is_some() {
+                return self.unpack_differing(id, files, why, replay);
             }
+        }
+        self.unpack_whole(&state, why, replay, on_bad_log)
+    }
+
+    /// Sets some files of a state aside. Only a fold shows which files its log changes.
+    fn unpack_differing(
+        &mut self,
+        id: CheckpointId,
+        files: Selection<'_>,
+        why: Why,
+        replay: Replay,
+    ) -> Result<(), FolderError> {
+        if self.storage.fold_to((id, files.root), replay).is_ok() {
             let root = &self.storage.volume()?.head().clone();
-            return self.copy_aside(Selection { root, without }, "", why);
+            return self.copy_aside(Selection { root, without: files.without }, "", why);
         }
 
-        if lacks_space(&place, state.bytes() + RESERVE_BYTES) {
-            return Err(failed(&place)(ErrorKind::StorageFull.into()));
+        self.copy_aside(files, "", why)?;
+        if replay != Replay::No {
+            self.set_log_aside(id).map_err(failed(self.site.folder()))?;
         }
+        Ok(())
+    }
+
+    /// Sets all files of a state aside.
+    fn unpack_whole(
+        &mut self,
+        state: &State,
+        why: Why,
+        replay: Replay,
+        on_bad_log: BadLog,
+    ) -> Result<(), FolderError> {
+        let (id, store) = (state.id(), self.site.folder());
+        if lacks_space(store, state.bytes() + RESERVE_BYTES) {
+            return Err(failed(store)(ErrorKind::StorageFull.into()));
+        }
+
         let _meter = self.site.meter(Phase::SetAside);
         let mut lacks_log = false;
         let write = |to: &Path| {
             self.storage.write_state(id, to).map_err(io::Error::other)?;
-            if has_log && let Err(error) = self.storage.replay_log(id, to, Replay::ForCopy) {
-                if needs_log {
-                    let message = format!("its write log cannot be applied: {error}");
-                    return Err(io::Error::other(message));
+            if replay != Replay::No
+                && let Err(error) = self.storage.replay_log(id, to, replay)
+            {
+                if on_bad_log == BadLog::Fails {
+                    return Err(io::Error::other(format!(
+                        "its write log cannot be applied: {error}"
+                    )));
                 }
                 tracing::warn!(instance = %self.site.instance, %error, "its last copy lacks the newest writes");
                 lacks_log = true;
             }
             io::Result::Ok(())
         };
+        Aside::of(&self.site.service).write("", why, write).map_err(failed(store))?;
 
-        aside.write("", why, write).map_err(failed(&place))?;
         if lacks_log {
-            self.set_log_aside(id).map_err(failed(&place))?;
+            self.set_log_aside(id).map_err(failed(store))?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_volume::Error;
 
 use crate::damage::Replay;
-use crate::error::{FolderError, StorageError};
+use crate::error::{FolderError, StorageError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder, is_empty};
 use crate::folder::legacy::is_own_link;
 use crate::folder::{EpochMarker, MARK, boot, forget, links, remember_disk};
@@ -202,7 +202,8 @@ pub(crate) fn put_in_place(
     // The files are about to be replaced.
     worker.storage.manifests.previous = None;
     let replay = if worker.replays_log { Replay::ForStart } else { Replay::No };
-    let link = &service.join(state);
+
+    // A state in place needs only a fold and a rename, if the state folder is on the disk of the store.
     let root = worker.storage.in_place().kept_root(id)?;
     if let Some(root) = root.as_ref().filter(|_| worker.site.can_be_live(state)) {
         return match worker.storage.begin_from_volume((id, root), state, replay) {
@@ -211,14 +212,16 @@ pub(crate) fn put_in_place(
         };
     }
 
+    // Any other state is written as new files, so no kept state may depend on the old ones. If the state cannot be
+    // read, the start fails and those files stay.
     if worker.site.is_live() && worker.storage.state(id).is_ok() {
         worker.storage.in_place().leave_live_folder()?;
     }
+    let link = &service.join(state);
     restore_in_place(worker, id, link, folder)?;
+
     if worker.replays_log {
-        let real = Resolution::of(link)
-            .map_err(|source| FolderError::Io { path: link.to_owned(), source })?
-            .real;
+        let real = Resolution::of(link).map_err(failed(link))?.real;
         worker.storage.replay_log(id, &real, replay).map_err(FolderError::Replay)?;
     }
     Ok(())
