@@ -19,7 +19,7 @@ use crate::unpack::timestamps;
 
 /// The most SQLite files, sidecars and `PG_VERSION` files in one copy.
 const DATABASE_FILES_MAX: usize = 1 << 16;
-/// The most files that look like encrypted databases and are remembered. Beyond that, only a header tells a database.
+/// The most files that look like encrypted databases and are remembered. The WAL of a further one is refused.
 const MAYBE_ENCRYPTED_MAX: usize = 1 << 20;
 
 /// What a stream holds.
@@ -363,12 +363,7 @@ impl Unpacker {
     }
 
     fn may_be_sqlite(&self, path: &Path) -> bool {
-        let Ok(file) = self.folder.file(path) else { return false };
-        if self.maybe_encrypted.len() < MAYBE_ENCRYPTED_MAX {
-            database::may_be_sqlite(path, file)
-        } else {
-            database::is_sqlite(file)
-        }
+        self.folder.file(path).is_ok_and(|file| database::may_be_sqlite(path, file))
     }
 
     /// Stores a sidecar under a temporary name until its database arrives. It would corrupt the old database.
@@ -416,7 +411,7 @@ impl Unpacker {
 
         if is_sign {
             self.database_files.insert(path.to_owned());
-        } else if may_be_sqlite {
+        } else if may_be_sqlite && self.maybe_encrypted.len() < MAYBE_ENCRYPTED_MAX {
             self.maybe_encrypted.insert(hash_of(path));
         }
         self.check_database_files()
