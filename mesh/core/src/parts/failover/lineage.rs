@@ -178,13 +178,14 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
     let left_out = unknown.find_map(|fork| lineage.left_out_by(fork, &own));
     lineage.note.preserve = lineage.note.preserve.or(left_out.map(|(what, _)| what));
 
-    // The active does not know the fork of a takeover that this board has asked for.
+    // The active does not know the fork of a takeover that this board has asked for. Each restart repeats that
+    // fork, and the repeats must not displace those of the active.
     let is_pending = |fork: &&Fork| match fork {
         Fork::Resumed { by, floor, .. } => *by == me && floor.epoch > row.epoch,
         Fork::TakenOver { .. } => false,
     };
-    let pending = lineage.note.forks.iter().filter(is_pending);
-    lineage.note.forks = List::capped(pending.chain(theirs.forks.iter()).copied());
+    let oldest = lineage.note.forks.iter().rfind(is_pending);
+    lineage.note.forks = List::capped(oldest.into_iter().chain(theirs.forks.iter()).copied());
 
     // Only the first extent of a process is exact. Later, receipts leave before the node learns of them.
     let is_first = !core::mem::replace(&mut lineage.is_checked, true);

@@ -423,7 +423,9 @@ fn a_board_with_strict_fsyncs_keeps_its_copy_if_an_unready_standby_replaces_a_lo
         bench.learn_table(100, vec![Row { lost: true, ready: true, revision, ..row }]);
         assert!(claims(&mut bench, 10_000, Claimed::Take { from: state(3, 1) }));
 
-        // The lost active is still up, and knows no fork.
+        // A restart has repeated the fork. The lost active is still up, and knows none.
+        let lineage = bench.test_board.holdings.lineage(&kv()).unwrap();
+        lineage.note.forks.first().copied().into_iter().for_each(|fork| lineage.fork(fork));
         let (active, filled) = (bench.one, crate::state::lineage::Lineage::default());
         let answer = crate::wire::direct::Comparison {
             instance: kv(),
@@ -438,6 +440,7 @@ fn a_board_with_strict_fsyncs_keeps_its_copy_if_an_unready_standby_replaces_a_lo
         let newer = filled.extent(state(3, 2));
         let forks = &bench.test_board.holdings.lineages[&kv()].note.forks;
         let kept = forks.iter().find_map(|fork| filled.left_out_by(fork, &newer));
+        assert_eq!(forks.len(), usize::from(!was_ready));
         assert_eq!(kept, (!was_ready).then_some((Preserve::NewerCopy(newer.state), bench.me)));
     }
 }
