@@ -1,6 +1,7 @@
 //! The catalogue of the data that a board keeps beside the present data of its services.
 //!
-//! Each [`Entry`] has a [`Reason`], a size and an [`Expiry`]. The records behind the entries keep their released formats.
+//! Each [`Entry`] has a [`Reason`], a size and an [`Expiry`]. The catalogue has no file of its own: it reads the record of
+//! each kind.
 //! [`give_way`](crate::storage::give_way) decides what goes when a disk lacks space.
 
 pub mod emptied;
@@ -45,7 +46,7 @@ pub struct Entry<T> {
     pub expiry: Expiry,
 }
 
-/// Why data is kept. On a full disk, the first reason gives way first.
+/// Why data is kept. If a copy needs the space of its own states, the first reason gives way first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
     /// It is one of the last states, or an hourly or a daily one.

@@ -4,7 +4,7 @@
 //! the disk. It does not decide which state a start uses, or which boards must hold it: see
 //! [`hedgerow_core::parts::copies`].
 //!
-//! Each module uses only those below it, and `.ci/layers` checks that.
+//! Each module uses only those below it or later in its row, and `.ci/layers` checks that.
 //!
 //! | modules | job |
 //! |---|---|

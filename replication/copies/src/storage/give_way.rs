@@ -2,17 +2,18 @@
 //!
 //! The present data of each service comes first. The steps follow each other as the disk fills:
 //!
-//! 1. The default history takes more than a quarter of the free space: the node drops its oldest states
-//!    ([`Storage::check_history`]).
-//! 2. The disk is nearly full: the node drops all default history on it, and half of the other history
-//!    ([`Storage::check_free_space`]). Each store drops one undo state, but never the newest
+//! 1. The default history of an instance takes more than a quarter of the space that would be free without it
+//!    ([`Storage::check_history`]). The node drops its oldest states.
+//! 2. The disk is nearly full ([`Storage::check_free_space`]). The node drops all default history of the board, and the
+//!    older half of the other history. Each store drops its oldest undo state, but never the newest
 //!    ([`Storage::expire_undo_states`]).
-//! 3. A copy, a log, a takeover or an update does not fit: the older states of a copy go, in the order of their
-//!    [`Reason`](crate::kept::Reason) ([`Storage::reclaim_space`]). Then those of the other volumes on that disk go.
-//! 4. A write of a service does not fit: its file server evicts older states by itself, because the write cannot wait for
-//!    a job of the store ([`hedgerow_volume::guard`]).
+//! 3. A copy or a takeover does not fit ([`Storage::reclaim_space`]). The older states of that copy go in the order of their
+//!    [`Reason`](crate::kept::Reason). If a fold has no space for the old bytes, they all go at once.
+//! 4. That is not enough, or a log, an update or a write does not fit. The volumes on that disk lose the files of their
+//!    older states, whatever their reason ([`hedgerow_volume::guard`]). A file server does that by itself, because a write
+//!    cannot wait for a job of the store.
 //!
-//! The newest state of a copy, the way back from a trial, and files that are set aside never give way here.
+//! The newest state of a copy, the state to which a failed update returns, and files that are set aside never give way here.
 
 use std::fs;
 use std::path::Path;

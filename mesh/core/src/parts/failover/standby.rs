@@ -60,8 +60,8 @@ impl StandbyWatch {
 }
 
 impl Failover {
-    /// Adopts rows that name this board as standby, and drops those that do not any more. Returns whether
-    /// anything changed.
+    /// Adopts rows that name this board as standby, and drops those that do not any more. Returns whether this board
+    /// acts on the table: its rows as standby have changed, or it is being filled.
     pub(super) fn follow_standby_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let me = ctx.me.id();
         let Some(newest) = ctx.directory.newest() else { return false };
