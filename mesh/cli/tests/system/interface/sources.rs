@@ -14,8 +14,15 @@ const BEFORE_CODE: &str = "Exit:: StatusCode:: bad_request( refused( refuse( usa
 #[test]
 fn released_error_codes_remain() {
     let mut list = List::open("error-codes.txt");
-    let text =
-        ["src", "../src", "../core/src", "../../replication/backup/src"].map(source).concat();
+    let text = [
+        "src",
+        "../src",
+        "../core/src",
+        "../../replication/backup/src",
+        "../../replication/copies/src",
+    ]
+    .map(source)
+    .concat();
     let mut codes: Vec<&str> = Vec::new();
     for (before, code, _) in literals(&text) {
         let before = before.trim_end().trim_end_matches(',').trim_end_matches(is_in_name);
