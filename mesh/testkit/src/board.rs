@@ -212,7 +212,7 @@ impl Board {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits until this board sees a master that reigns.
+    /// Waits until this board sees a master that can decide.
     #[track_caller]
     pub fn until_master(&self) {
         until("a master is elected", || self.status().unwrap()["master"]["reigns"] == true);

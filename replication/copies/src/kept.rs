@@ -58,7 +58,7 @@ pub enum Reason {
     /// The service has lost most of its files after this state, see [`emptied`].
     Emptied,
     /// A command or another board reads this state, see [`pins`].
-    Lent,
+    Pinned,
     /// No service uses these files any more, for example because it was removed. They never give way, see [`aside`].
     SetAside,
 }
@@ -146,7 +146,7 @@ impl Catalog {
             } else if full_state == Some(id) {
                 (Reason::Emptied, Expiry::Released)
             } else if self.pins.states().any(|pinned| pinned == id) {
-                (Reason::Lent, Expiry::Released)
+                (Reason::Pinned, Expiry::Released)
             } else {
                 (Reason::History, Expiry::Replaced)
             };

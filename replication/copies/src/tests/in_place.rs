@@ -176,13 +176,13 @@ async fn history_gives_way_before_the_states_that_somebody_has_asked_for() {
 
     let home = Home::new();
     let (_all, queue) = migrated(&home).await;
-    let (checkpoint, lent, plain, newest) = (id(1, 2), id(1, 3), id(1, 4), id(1, 5));
+    let (checkpoint, pinned, plain, newest) = (id(1, 2), id(1, 3), id(1, 4), id(1, 5));
     let undo = CheckpointId::given(7);
 
     let entries = on(&queue, move |worker| {
         let storage = &mut worker.storage;
         let root = storage.volume().unwrap().head().clone();
-        for state in [lent, plain, newest, undo] {
+        for state in [pinned, plain, newest, undo] {
             storage.volume().unwrap().keep_as(ckpt(state), &root).unwrap();
         }
 
@@ -198,7 +198,7 @@ async fn history_gives_way_before_the_states_that_somebody_has_asked_for() {
         };
         storage.change_undo_list(|list| list.add(listed)).unwrap();
         storage.catalog.record_checkpoints(&[checkpoint]);
-        let _pin = storage.catalog.pins.add(lent);
+        let _pin = storage.catalog.pins.add(pinned);
         storage.least_needed(ckpt(newest)).unwrap()
     });
 
@@ -210,7 +210,7 @@ async fn history_gives_way_before_the_states_that_somebody_has_asked_for() {
             (ckpt(plain), Reason::History, Expiry::Replaced),
             (ckpt(undo), Reason::BeforeUpdate, week),
             (ckpt(checkpoint), Reason::Checkpoint, Expiry::Released),
-            (ckpt(lent), Reason::Lent, Expiry::Released),
+            (ckpt(pinned), Reason::Pinned, Expiry::Released),
         ]
     );
     assert!(entries.iter().all(|entry| entry.bytes > 0));
