@@ -104,7 +104,8 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
         "kept memory: newer files are set aside or stored",
     ),
     ("replication/copies/src/folder/links.rs", 1, "a marker"),
-    ("replication/copies/src/worker/preserve.rs", 3, "moves into `Aside`; a link"),
+    ("replication/copies/src/site.rs", 1, "a store moves into `Aside`"),
+    ("replication/copies/src/worker/preserve.rs", 2, "moves into `Aside`; a link"),
     ("replication/copies/src/worker/preserve/volume.rs", 1, "links in a store that is set aside"),
     ("replication/copies/src/manifests.rs", 3, "the store moves; a damaged store gets a new name"),
     (
