@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::service::order::Instance;
+#[cfg(feature = "net")]
 pub(crate) use hedgerow_sys::files::IMAGES;
 use hedgerow_sys::files::{sync_folder, write_durably};
 pub(crate) use hedgerow_sys::layout::*;
