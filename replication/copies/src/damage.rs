@@ -28,6 +28,7 @@ const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
 const UNREPAIRED_MAX: usize = 1024;
 const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
+const TORN_LOG: &str = "the write log on this board ended with unreadable bytes at the takeover. If a power cut has interrupted a write, that is harmless. If not, the service has lost its last synced writes";
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -101,6 +102,8 @@ pub struct Note {
     damage_in_use: Option<String>,
     /// Whether a takeover has found its write log damaged. It lasts as long as `found`.
     has_lost_writes: bool,
+    /// Whether the log of a takeover had an end that may be torn or damaged. It lasts as long as `found`.
+    has_torn_log: bool,
     /// The damage since the last pass that found none.
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
@@ -140,6 +143,7 @@ impl Note {
             suspects: std::mem::take(&mut self.suspects),
             damage_in_use: self.damage_in_use.take().filter(|_| self.is_recent),
             has_lost_writes: self.has_lost_writes && self.is_recent,
+            has_torn_log: self.has_torn_log && self.is_recent,
             ..Self::default()
         };
     }
@@ -204,6 +208,7 @@ impl Note {
             .clone()
             .into_iter()
             .chain(self.has_lost_writes.then(|| LOST_WRITES.to_owned()))
+            .chain(self.has_torn_log.then(|| TORN_LOG.to_owned()))
             .chain(found)
             .chain(waiting)
             .reduce(|a, b| format!("{a}; {b}"))?;
@@ -271,14 +276,15 @@ impl DamageLog<'_> {
         let lacks_confirmed =
             confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
         if replay == Replay::ForStart && lacks_confirmed {
-            self.record_lost_writes();
-        } else if replayed.dropped_bytes > 0 {
-            tracing::warn!(
-                "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
-             Otherwise synced writes may be lost: check the disk",
-                self.0.instance,
-                replayed.dropped_bytes
-            );
+            return self.record_lost_writes();
+        }
+
+        // But it can also lower the confirmed position, so unreadable bytes after that position may be a loss, too.
+        if replayed.dropped_bytes > 0 {
+            tracing::warn!(instance = %self.0.instance, replayed.dropped_bytes, "{TORN_LOG}");
+            if replay == Replay::ForStart {
+                self.note_damage(|note| note.has_torn_log = true);
+            }
         }
     }
 

@@ -163,23 +163,37 @@ fn damage_in_a_received_log_is_repaired_before_a_takeover_needs_it() {
 
 #[test]
 fn damage_in_a_received_log_that_only_the_takeover_finds_is_reported() {
+    // Zeros look like the regular end of a log, and the next agent has not seen the records.
+    take_over_with_damaged_log("so the service has lost its last synced", |segment, offset| {
+        let segment = File::options().write(true).open(segment).unwrap();
+        segment.write_all_at(&vec![0; offset as usize + 4096], 0).unwrap();
+    });
+}
+
+#[test]
+fn such_damage_is_reported_also_if_a_power_cut_has_cost_the_confirmed_position() {
+    take_over_with_damaged_log("ended with unreadable bytes", |segment, offset| {
+        flip_bit(segment, offset);
+        fs::remove_file(segment.parent().unwrap().with_file_name("confirmed")).unwrap();
+    });
+}
+
+/// `damage` gets the standby's segment with a synced write, and the offset of that write.
+fn take_over_with_damaged_log(report: &str, damage: impl FnOnce(&Path, u64)) {
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
     checkpoint(&cluster.boards[0]);
     write(&cluster, active, "echo acknowledged > word; sync word .");
     let (segment, offset) = find_in_log(&cluster, standby, b"acknowledged").unwrap();
 
-    // Zeros look like the regular end of a log, and the next agent has not seen the records.
-    let segment = File::options().write(true).open(segment).unwrap();
     cluster.cut_power(active);
     cluster.cut_power(standby);
-    segment.write_all_at(&vec![0; offset as usize + 4096], 0).unwrap();
+    damage(&segment, offset);
     cluster.up(standby);
 
     until_runs_on(&cluster, standby);
     until("status reports the loss", || {
-        let status = cluster.boards[standby].status().unwrap();
-        status["problems"].to_string().contains("lost its last synced writes")
+        cluster.boards[standby].status().unwrap()["problems"].to_string().contains(report)
     });
 }
 
