@@ -33,6 +33,8 @@ pub(crate) struct Question {
 pub(crate) struct Listing {
     /// Oldest first.
     pub(crate) states: Vec<UndoState>,
+    /// The last data of earlier runs on that board, oldest first.
+    pub(crate) before_takeovers: Vec<UndoState>,
     /// Why the last update on that board has no state. The text is for users.
     pub(crate) fault: Option<String>,
     /// None: there was no recent update.
@@ -55,8 +57,10 @@ impl Listing {
     pub(crate) async fn read(channel: &Channel) -> Option<Self> {
         let json = channel.output_up_to(LISTING_BYTES_MAX).await.ok()?;
         let mut listing: Self = serde_json::from_slice(&json).ok()?;
-        listing.states.retain(|it| it.id.is_given());
-        listing.states.drain(..listing.states.len().saturating_sub(UNDO_STATES_MAX));
+        for states in [&mut listing.states, &mut listing.before_takeovers] {
+            states.retain(|it| it.id.is_given());
+            states.drain(..states.len().saturating_sub(UNDO_STATES_MAX));
+        }
         Some(listing)
     }
 }

@@ -266,7 +266,7 @@ impl Copies {
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
             if arrived && let (Some(queue), Some(spec)) = (queue, spec) {
                 // If the queue is full, the next state triggers this again.
-                let _ = queue.put(move |worker| worker.prepare_takeover(&spec));
+                let _ = queue.put(move |worker| worker.prepare_takeover(&spec, id.epoch));
             }
         });
 

@@ -51,6 +51,8 @@ pub struct Entry<T> {
 pub enum Reason {
     /// It is one of the last states, or an hourly or a daily one.
     History,
+    /// It has writes that the next active may lack, see [`last_run`](crate::worker::last_run).
+    BeforeTakeover,
     /// It is the data of a version at its end, see [`undo_list`].
     BeforeUpdate,
     /// An operator has asked for this state.
@@ -140,7 +142,9 @@ impl Catalog {
         let entry = |(data, bytes): (CkptId, u64)| {
             let id = to_checkpoint_id(data);
             let (reason, expiry) = if let Some(undo) = undo_list.find(id) {
-                (Reason::BeforeUpdate, Expiry::After(undo.time_left(self.update_days)))
+                let is_update = undo_list.states.contains(undo);
+                let reason = if is_update { Reason::BeforeUpdate } else { Reason::BeforeTakeover };
+                (reason, Expiry::After(undo.time_left(self.update_days)))
             } else if checkpoints.lines().any(|line| line == data.to_string()) {
                 (Reason::Checkpoint, Expiry::Released)
             } else if full_state == Some(id) {
@@ -159,7 +163,8 @@ impl Catalog {
     /// their list. `all` has the lost states and the remaining ones.
     pub(crate) fn record_losses(&mut self, lost: &[CkptId], all: &BTreeSet<CkptId>, is_full: bool) {
         for Entry { data: id, reason, .. } in self.entries(lost.iter().map(|id| (*id, 0))) {
-            let is_older = all.range(id..).count() > NEWEST_KEPT;
+            let is_older =
+                reason != Reason::BeforeTakeover && all.range(id..).count() > NEWEST_KEPT;
             let was_asked_for = matches!(reason, Reason::BeforeUpdate | Reason::Checkpoint)
                 || (is_older && self.history == History::Asked);
             if was_asked_for {
@@ -170,9 +175,10 @@ impl Catalog {
 
         // No command may offer a lost state. After a failure, the next check for expired states removes it.
         let mut list = self.undo_list();
-        let listed = list.states.len();
+        let listed = list.all().count();
         list.states.retain(|state| !lost.contains(&ckpt(state.id)));
-        if list.states.len() < listed {
+        list.before_takeovers.retain(|state| !lost.contains(&ckpt(state.id)));
+        if list.all().count() < listed {
             let _ = [SPARE, FILE]
                 .iter()
                 .try_for_each(|name| write_json(self.site.folder(), name, &list));

@@ -5,6 +5,7 @@
 #![warn(clippy::disallowed_methods)]
 
 pub mod fallback;
+pub mod last_run;
 pub mod preserve;
 pub mod start;
 pub mod undo;
@@ -105,8 +106,9 @@ impl StoreWorker {
         self.images.leave(state)
     }
 
-    /// A state has arrived on this standby.
-    pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
+    /// A state of this epoch has arrived on this standby.
+    pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec, epoch: Epoch) {
+        self.keep_last_run(epoch, false);
         if let Some(state) = spec.state.as_ref().filter(|_| spec.later.log.is_some()) {
             self.storage.in_place().on_standby(state);
             self.discard_outdated_folder(state);

@@ -31,11 +31,14 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
         // A rollback stores its state again, but the data is as old as the second table says.
         let mut others = listed.base.clone();
         others.states.retain(|it| listed.before_updates.iter().all(|kept| kept.state != it.state));
-        let tables = match &listed.before_updates[..] {
+        let mut tables = match &listed.before_updates[..] {
             [] => to_text(&others),
             kept if others.states.is_empty() && others.silent.is_empty() => before_updates(kept),
             kept => format!("{}\n{}", to_text(&others), before_updates(kept)),
         };
+        if !listed.before_takeovers.is_empty() {
+            tables = format!("{tables}\n{}", before_takeovers(&listed.before_takeovers));
+        }
         match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
             Some(space) => format!(
                 "{}\n\nOn active or standby, states take up to {space} besides the present files.\n",
@@ -51,6 +54,14 @@ fn before_updates(states: &[UndoStateView]) -> String {
     for it in states {
         let of = it.revision.map_or("unknown".to_owned(), |number| format!("revision {number}"));
         table.row(vec![it.state.clone(), at::local(it.at), of, it.boards.join("; ")]);
+    }
+    table.render()
+}
+
+fn before_takeovers(states: &[UndoStateView]) -> String {
+    let mut table = Table::new(&["BEFORE A TAKEOVER", "KEPT SINCE", "BOARD"]);
+    for it in states {
+        table.row(vec![it.state.clone(), at::local(it.at), it.boards.join("; ")]);
     }
     table.render()
 }

@@ -46,10 +46,11 @@ impl Client {
         let (current, service, root) = found.await.map_err(failed)?;
         let revisions = RevisionStore::of(&self.home);
         on_thread(move || {
-            let (states, fault, is_unreadable) = match UndoList::try_read(&store) {
-                Ok(catalog) => (catalog.states, catalog.fault, false),
-                Err(why) => (Vec::new(), Some(why.to_string()), true),
-            };
+            let list = UndoList::try_read(&store);
+            let unreadable = list.as_ref().err().map(ToString::to_string);
+            let UndoList { states, before_takeovers, fault, .. } = list.unwrap_or_default();
+            let (is_unreadable, fault) = (unreadable.is_some(), unreadable.or(fault));
+
             let advice = current.filter(|_| question.wants_advice).and_then(|current| {
                 let sealed = revisions.read(&service, &[]);
                 let heads: Vec<Head> =
@@ -57,7 +58,7 @@ impl Client {
                 advice(&heads, current, &states, unix_now())
             });
             let stored_bytes = if question.wants_space { stored_bytes(&store) } else { None };
-            Listing { states, fault, advice, is_unreadable, stored_bytes }
+            Listing { states, before_takeovers, fault, advice, is_unreadable, stored_bytes }
         })
         .await
     }

@@ -1,4 +1,5 @@
-//! The list of the [undo states](crate::worker::undo) in one store.
+//! The list of the [undo states](crate::worker::undo) in one store, and of the states
+//! [from before takeovers](crate::worker::last_run).
 //!
 //! The list is a file that is replaced in one step. Any thread may read it, and only the store's thread writes it.
 //! The file exists twice, because nothing else on a single board says which version has written a state.
@@ -55,6 +56,13 @@ pub struct UndoList {
     pub states: Vec<UndoState>,
     /// Why the last update on this board has no undo state. The text is for users.
     pub fault: Option<String>,
+    /// The last data of runs on this board that another board has continued, oldest first. No rollback uses them, and no
+    /// other board copies them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub before_takeovers: Vec<UndoState>,
+    /// The epoch of the last run for which such a state was made or found unnecessary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_run: Option<Epoch>,
 }
 
 impl UndoState {
@@ -96,8 +104,13 @@ impl UndoList {
         }
     }
 
+    /// The states of both kinds.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &UndoState> {
+        self.states.iter().chain(&self.before_takeovers)
+    }
+
     pub fn find(&self, id: CheckpointId) -> Option<&UndoState> {
-        self.states.iter().find(|it| it.id == id)
+        self.all().find(|it| it.id == id)
     }
 
     /// Whether a state of another board or its version is missing here, and would stay.

@@ -5,8 +5,8 @@
 //! 1. The default history of an instance takes more than a quarter of the space that would be free without it
 //!    ([`Storage::check_history`]). The node drops its oldest states.
 //! 2. The disk is nearly full ([`Storage::check_free_space`]). The node drops all default history of the board, and the
-//!    older half of the other history. Each store drops its oldest undo state, but never the newest
-//!    ([`Storage::expire_undo_states`]).
+//!    older half of the other history. Each store drops its states from before takeovers, and its oldest undo state,
+//!    but never the newest ([`Storage::expire_undo_states`]).
 //! 3. A copy or a takeover does not fit ([`Storage::reclaim_space`]). The older states of that copy go in the order of their
 //!    [`Reason`](crate::kept::Reason). If a fold has no space for the old bytes, they all go at once.
 //! 4. That is not enough, or a log, an update or a write does not fit. The volumes on that disk lose the files of their
@@ -32,7 +32,7 @@ use crate::disk::{
 };
 use crate::error::StorageError;
 use crate::folder::{EpochMarker, links};
-use crate::kept::undo_list::UNDO_STATES_MAX;
+use crate::kept::undo_list::{UNDO_STATES_MAX, UndoState};
 use crate::kept::{Entry, History, NEWEST_KEPT};
 use crate::layout::{GUARD, STATES, home};
 use crate::state::{ckpt, to_checkpoint_id};
@@ -159,13 +159,31 @@ impl Storage {
         base: Option<CheckpointId>,
     ) -> Result<(), StorageError> {
         self.catalog.update_days = days;
-        let all = self.repaired_undo_list()?.states;
-        let kept_max = if is_nearly_full(self.site.folder()) {
-            all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX)
+        let list = self.repaired_undo_list()?;
+        let (updates_max, takeovers_max) = if is_nearly_full(self.site.folder()) {
+            (list.states.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX), 0)
         } else {
-            UNDO_STATES_MAX
+            (UNDO_STATES_MAX, UNDO_STATES_MAX)
         };
 
+        let updates = self.unexpired(list.states, updates_max, elapsed_s, base)?;
+        let takeovers = self.unexpired(list.before_takeovers, takeovers_max, elapsed_s, base)?;
+        self.change_undo_list(|list| {
+            list.states = updates;
+            list.before_takeovers = takeovers;
+            list.fault.take_if(|_| days == 0);
+        })
+    }
+
+    /// Returns those of `all` that stay, with their new age. It drops the others.
+    fn unexpired(
+        &mut self,
+        all: Vec<UndoState>,
+        kept_max: usize,
+        elapsed_s: u64,
+        base: Option<CheckpointId>,
+    ) -> Result<Vec<UndoState>, StorageError> {
+        let days = self.catalog.update_days;
         let mut kept = Vec::new();
         for mut state in all.into_iter().rev() {
             state.age_s = state.age_s.saturating_add(elapsed_s);
@@ -183,11 +201,7 @@ impl Storage {
                 self.manifests.store()?.discard(STATES, ckpt(state.id))?;
             }
         }
-
-        self.change_undo_list(|catalog| {
-            catalog.states = kept;
-            catalog.fault.take_if(|_| days == 0);
-        })
+        Ok(kept)
     }
 
     /// Drops and reports the states that a file server has given up. Without a standby, no capture may come to do that.

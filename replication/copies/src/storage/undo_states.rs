@@ -15,7 +15,7 @@ impl Storage {
     /// The ids of the undo states. If the catalog cannot be read, any state with a given id may be one.
     pub(crate) fn undo_ids(&mut self) -> Result<Vec<CheckpointId>, StorageError> {
         if let Ok(catalog) = UndoList::try_read(self.site.folder()) {
-            return Ok(catalog.states.iter().map(|state| state.id).collect());
+            return Ok(catalog.all().map(|state| state.id).collect());
         }
         Ok(self.all_states()?.into_iter().filter(|id| id.is_given()).collect())
     }

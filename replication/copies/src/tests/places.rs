@@ -9,6 +9,7 @@ use super::*;
 use crate::aside::{Entry, entries};
 use crate::damage::Replay;
 use crate::folder::links;
+use crate::kept::undo_list::DAY_S;
 use crate::queue::{Queue, StoreWorkers};
 use crate::state::ckpt;
 use crate::superseded::Superseded;
@@ -240,5 +241,17 @@ async fn writes_that_the_successor_may_lack_are_set_aside_once() {
         assert!(board.receive(5).await);
         assert_eq!(set_aside(&board.home, "unsent"), vec!["new"; kept]);
         assert!(board.entry("unsent").is_none_or(|it| !it.path().join("best").exists()));
+
+        // In both cases, one state has the last data of the run, until it expires.
+        on(&board.queue, |worker| {
+            let [state] = worker.storage.catalog.undo_list().before_takeovers[..] else { panic!() };
+            let copy = worker.site.service.join("copy");
+            worker.storage.write_state(state.id, &copy).unwrap();
+            assert_eq!(orders(&copy), "new");
+
+            worker.storage.expire_undo_states(7 * DAY_S, 7, None).unwrap();
+            assert!(worker.storage.state(state.id).is_err());
+        })
+        .await;
     }
 }

@@ -210,7 +210,9 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
 }
 
 /// The state folder. None: its files do not fit, even if they share all chunks of the store.
-fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
+pub(super) fn folder_that_fits(
+    worker: &mut StoreWorker,
+) -> Result<Option<PathBuf>, CaptureFailure> {
     let root = state_folder(worker)?;
     let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
     let needed = bytes

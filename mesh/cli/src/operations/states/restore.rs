@@ -35,7 +35,8 @@ pub(crate) async fn restore(
 ) -> Outcome<OrderResult<Restored>> {
     let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
-    let kept = listed.as_ref().map(|it| it.before_updates.clone()).unwrap_or_default();
+    let kept = listed.as_ref().map(|it| [&it.before_updates[..], &it.before_takeovers].concat());
+    let kept = kept.unwrap_or_default();
     let (id, found) = match wanted {
         // The board that runs the service says what is wrong if it does not have this state.
         At::State(id) => {

@@ -1,8 +1,9 @@
-//! The states from before updates in the answer of `states`.
+//! The states from before updates and takeovers in the answer of `states`.
 
 use std::ops::Deref;
 
 use futures::future::join_all;
+use hedgerow_copies::kept::undo_list::UndoState;
 use hedgerow_copies::state::ckpt;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
@@ -25,6 +26,9 @@ pub struct ExtendedStatesView {
     /// The states that were kept before updates, newest first.
     #[serde(default)]
     pub before_updates: Vec<UndoStateView>,
+    /// The last data of former actives, with the writes that had not reached their standbys. Newest first.
+    #[serde(default)]
+    pub before_takeovers: Vec<UndoStateView>,
     /// The space that states take besides the present files: the larger value of active and standby. None: unknown.
     #[serde(default)]
     pub stored_bytes: Option<u64>,
@@ -46,7 +50,7 @@ pub struct RewindView {
     pub epoch: u64,
 }
 
-/// The data of a version at the moment when another version replaced it.
+/// The data of a version at the moment when another version or board replaced it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -87,22 +91,30 @@ impl Client {
         let (reply, listings) = tokio::join!(self.answer(Command::States(name.clone())), asked);
         let Reply::States(base) = reply? else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
-        let mut copies = Vec::new();
+
+        let (mut updates, mut takeovers) = (Vec::new(), Vec::new());
         for ((_, board), listing) in boards.iter().zip(listings) {
-            copies.extend(listing.unwrap_or_default().states.into_iter().map(|it| (it, board)));
+            let listing = listing.unwrap_or_default();
+            updates.extend(listing.states.into_iter().map(|it| (it, board)));
+            takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
         }
-        copies.sort_by_key(|(it, _)| (it.order(), it.id));
-        let states = copies.chunk_by(|one, next| one.0.id == next.0.id).map(|same| UndoStateView {
-            state: ckpt(same[0].0.id).to_string(),
-            at: same[0].0.at,
-            revision: same[0].0.revision,
-            boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
-        });
-        let before_updates = states.rev().collect();
+        let (before_updates, before_takeovers) = (views_of(updates), views_of(takeovers));
 
         let rewinds = self.query(move |_, node| rewinds_of(node, &name)).await?;
-        Ok(ExtendedStatesView { base, before_updates, stored_bytes, rewinds })
+        Ok(ExtendedStatesView { base, before_updates, before_takeovers, stored_bytes, rewinds })
     }
+}
+
+/// One view for each state, newest first. `copies` has each state once for each board that has it.
+fn views_of(mut copies: Vec<(UndoState, &String)>) -> Vec<UndoStateView> {
+    copies.sort_by_key(|(it, _)| (it.order(), it.id));
+    let states = copies.chunk_by(|one, next| one.0.id == next.0.id).map(|same| UndoStateView {
+        state: ckpt(same[0].0.id).to_string(),
+        at: same[0].0.at,
+        revision: same[0].0.revision,
+        boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
+    });
+    states.rev().collect()
 }
 
 fn rewinds_of(node: &Node, name: &Name) -> Vec<RewindView> {

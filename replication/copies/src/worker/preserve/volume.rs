@@ -71,6 +71,9 @@ impl StoreWorker {
         if !keeps_staged {
             self.storage.in_place().catch_up()?;
         }
+        if self.site.is_live() {
+            self.keep_last_run(id.epoch, true);
+        }
         if self.site.live_state().is_some_and(|state| !self.site.can_take_folder_back(&state)) {
             self.storage.in_place().leave_live_folder()?;
         }
