@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_testkit::{Board, until};
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 /// Runs a service that appends `words` to the file `starts` at each start.
 fn run(board: &Board, name: &str, words: &str) {

@@ -13,8 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::loopback::{mesh_of, up_with};
-use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file, mode};
 
 /// A webhook. Requests to `/hangs` get no answer.
 struct Receiver {

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use hedgerow_testkit::{Board, TIMEOUT};
 use serde_json::Value;
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, file};
 use crate::update::{RELEASE_0_3_1, released};
 
 /// Makes one request. Returns the status, the header and the body.
@@ -200,7 +200,7 @@ fn many_silent_connections_do_not_lock_other_clients_out() {
 fn the_commands_print_the_fields_that_the_socket_answers() {
     let board = Board::founder(HEDGEROW);
     let service = "name = 'a'\ncommand = ['sleep', '1000']\nstate = 'state'";
-    board.json(&["run", &crate::health::file(&board, service)]);
+    board.json(&["run", &file(&board, service)]);
     let fields = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     // `ps` adds the fields of `/v1/details`.
     let mut instance = board.json(&["ps"])[0].take();

@@ -7,8 +7,7 @@ use std::io::Read as _;
 use flate2::read::GzDecoder;
 use hedgerow_testkit::{Board, temp_dir, until};
 
-use crate::harness::program::{HEDGEROW, mode};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file, mode};
 
 /// Each secret has the word `planted`.
 const SERVICE: &str = r#"name = "web"

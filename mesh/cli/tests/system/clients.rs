@@ -14,9 +14,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{add_board, mesh_of};
-use crate::harness::program::{HEDGEROW, assert_fits_screen};
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 use crate::harness::publisher::{Publisher, version};
-use crate::health::{file, service};
+use crate::health::service;
 
 /// A command that runs in the background, with its output in a file.
 struct Background {

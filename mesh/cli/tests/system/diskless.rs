@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 use hedgerow_testkit::{Board, SmallDisk, TempDir, finish, skip, temp_dir, until};
 use serde_json::Value;
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 /// Runs a command with a fresh tmpfs on `$0`, on `/run` and on `/dev/shm`. The root and the folder `$1` are read-only.
 const BOOT: &str = r#"for it in "$0" /run /dev/shm; do mount -t tmpfs -o mode=700 none "$it" || exit; done

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, board_number, skip, temp_dir, until};
 
-use crate::harness::program::HEDGEROW;
-use crate::health::{file, service};
+use crate::harness::program::{HEDGEROW, file};
+use crate::health::service;
 use crate::update::{RELEASE_0_3_1, released};
 
 /// A service that fails late if `state/bad` exists. Each start records its network namespace in the test's folder, and

@@ -3,8 +3,7 @@
 use hedgerow_testkit::{Board, until};
 use serde_json::{Value, json};
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 /// The first board lacks the label that these services need, so that board cannot replace a standby.
 const SERVICE: &str = r#"

@@ -6,8 +6,7 @@ use std::net::TcpStream;
 use hedgerow_testkit::{Board, has_programs, until};
 use serde_json::Value;
 
-pub(crate) use crate::harness::program::file;
-use crate::harness::program::{HEDGEROW, at_terminal};
+use crate::harness::program::{HEDGEROW, at_terminal, file};
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
 const HTTP_SERVER: &str = r#"

@@ -14,8 +14,8 @@ use hedgerow_testkit::{
 };
 use hedgerow_volume::parts::Parts;
 
-use crate::harness::program::HEDGEROW;
-use crate::health::{file, service};
+use crate::harness::program::{HEDGEROW, file};
+use crate::health::service;
 use crate::power_cuts::{OBSERVER, Setup};
 use crate::update::{RELEASE_0_3_1, released};
 use crate::write_log::Cluster;

@@ -7,8 +7,7 @@ use std::process::Stdio;
 use hedgerow_testkit::{Board, TempDir, temp_dir, until};
 
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 /// A job that records each run in the test's folder and in its state folder. A run hangs while the file `hang` exists.
 const TICK: &str = r#"

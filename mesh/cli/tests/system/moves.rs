@@ -5,8 +5,8 @@ use std::fs;
 use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::program::HEDGEROW;
-use crate::health::{file, service};
+use crate::harness::program::{HEDGEROW, file};
+use crate::health::service;
 
 /// A service that appends `+` to a state file when it starts, and `s` when it gets its stop signal.
 fn saver(keys: &str) -> String {

@@ -5,8 +5,7 @@ use std::fs;
 use hedgerow_testkit::{Board, Outcome, until};
 use serde_json::{Value, json};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 
 /// Starts the next board of a mesh, with these settings.
 fn add_board(boards: &mut Vec<Board>, settings: &str) {

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use hedgerow_testkit::{Board, finish_within, temp_dir, until};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file, hedgerow};
 
 /// A service that exits when the file `broken` exists.
 const SERVICE: &str = r#"name = "web"

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use hedgerow_testkit::{TIMEOUT, until, until_some};
 
-use crate::health::file;
+use crate::harness::program::file;
 use crate::write_log::Cluster;
 
 /// It answers with a number that is new at each start.

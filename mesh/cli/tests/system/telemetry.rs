@@ -11,8 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
-use crate::harness::program::{HEDGEROW, assert_fits_screen};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 use crate::update::{RELEASE_0_3, released};
 
 /// A script that holds 200 MiB, and uses the CPU half of the time.

@@ -7,8 +7,8 @@ use std::fs;
 
 use hedgerow_testkit::{Board, until};
 
-use crate::harness::program::HEDGEROW;
-use crate::health::{file, service};
+use crate::harness::program::{HEDGEROW, file};
+use crate::health::service;
 
 /// A service that appends its version to a state file at each start, and then runs `line`.
 fn version(name: &str, line: &str, keys: &str) -> String {

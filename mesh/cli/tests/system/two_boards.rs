@@ -8,8 +8,7 @@ use hedgerow_testkit::{Board, Lan, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 const SERVICE: &str = "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n";
 

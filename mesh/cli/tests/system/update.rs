@@ -10,9 +10,8 @@ use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::UnshareFlags;
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, file};
 use crate::harness::writers::Writers;
-use crate::health::file;
 use crate::images::{own_network, save_image_with};
 
 /// The commits of the releases.

@@ -9,7 +9,8 @@ use std::thread;
 use hedgerow_testkit::until;
 use serde_json::json;
 
-use crate::health::{file, service};
+use crate::harness::program::file;
+use crate::health::service;
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 
 /// A script that logs each start. The script needs longer to stop than an order waits for an unresponsive board.

@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 use self::http::{Api, founder, logged, token, up};
 use self::metrics::sample;
 use crate::harness::loopback::add_board;
-use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, file, mode};
 
 /// A running `hedgerow dashboard`.
 struct Dashboard {

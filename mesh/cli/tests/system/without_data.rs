@@ -2,7 +2,8 @@
 
 use hedgerow_testkit::until;
 
-use crate::health::{file, service};
+use crate::harness::program::file;
+use crate::health::service;
 use crate::images::{add_board, mesh_of, own_network, save_image_with};
 
 #[test]

@@ -8,8 +8,7 @@ use std::process::Command;
 use hedgerow_testkit::{Board, SmallDisk, finish, until};
 use rustix::process::geteuid;
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 const NOBODY: u32 = 65_534;
 const VAULT: &str = r#"

@@ -15,8 +15,7 @@ use hedgerow_testkit::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::program::HEDGEROW;
-use crate::health::file;
+use crate::harness::program::{HEDGEROW, file};
 
 /// A program that appends numbers to a file, syncs each number, and then records the number outside of its state
 /// folder. The program uses no Hedgerow API.
