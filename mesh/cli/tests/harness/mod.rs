@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test program uses a part")]
 
+pub(crate) mod boards;
 pub(crate) mod containers;
 pub(crate) mod database;
 pub(crate) mod demo;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until, write_file};
-use rustix::process::Signal;
 use serde_json::Value;
 
+use super::boards::shut_down;
 use super::program::HEDGEROW;
 
 /// The first board of a mesh, and a folder with an update repository.
@@ -68,8 +68,7 @@ impl Publisher {
 
     /// Stops the board, changes its folder, and starts it again.
     pub(crate) fn restart(&mut self, change: impl FnOnce(&Path)) {
-        self.board.signal(Signal::TERM);
-        self.board.wait_exit();
+        shut_down(&mut self.board);
         change(&self.board.home);
         self.board.up("founder");
     }

@@ -7,6 +7,7 @@ use hedgerow_testkit::{Board, until};
 use rustix::process::geteuid;
 use serde_json::Value;
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 
 #[test]
@@ -131,8 +132,7 @@ fn tickets_are_made_listed_and_revoked() {
 
 #[test]
 fn a_revoked_board_is_notified_and_shown_as_revoked() {
-    let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (founder, mut guest) = founder_and_guest();
     let id = guest.id();
     founder.try_json(&["ticket", "revoke", "--node", "founder"]).failure(1, "revokes-itself");
     founder.try_json(&["ticket", "revoke", "--node", "nobody"]).failure(4, "not-found");

@@ -8,6 +8,7 @@ use hedgerow::proto::recording::{Call, Recording, digest};
 use hedgerow_testkit::{Board, finish, until};
 use rustix::process::Signal;
 
+use crate::harness::boards::{founder_and_guest, shut_down};
 use crate::harness::program::HEDGEROW;
 
 /// The first call of a recording whose effects differ in a replay.
@@ -27,11 +28,9 @@ fn first_mismatch(recording: Recording) -> Option<usize> {
 
 #[test]
 fn sigterm_ends_it_cleanly_and_the_others_notice() {
-    let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (mut founder, mut guest) = founder_and_guest();
     let id = guest.id();
-    guest.signal(Signal::TERM);
-    assert_eq!(guest.wait_exit(), Some(0), "{}", guest.log());
+    assert_eq!(shut_down(&mut guest), Some(0), "{}", guest.log());
     assert!(!guest.home.join("api.sock").exists(), "the daemon removes its socket");
     until("the founder has declared the guest down", || {
         founder.peer_state(&id) == Some("down".into())
@@ -42,8 +41,7 @@ fn sigterm_ends_it_cleanly_and_the_others_notice() {
 
 #[test]
 fn after_kill_9_it_comes_back_as_the_same_board() {
-    let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (founder, mut guest) = founder_and_guest();
     let before = guest.status().unwrap();
     guest.signal(Signal::KILL);
     assert_eq!(guest.wait_exit(), None, "killed");
@@ -80,8 +78,7 @@ fn init_and_join_start_the_board_with_up() {
     let spawned = command.stdin(null()).stdout(null()).stderr(null()).spawn().unwrap();
     board.daemon = Some(spawned);
     until("it runs", || board.status().is_some_and(|status| status["view"] == "alone"));
-    board.signal(Signal::TERM);
-    assert_eq!(board.wait_exit(), Some(0));
+    assert_eq!(shut_down(&mut board), Some(0));
 }
 
 #[test]
@@ -118,11 +115,9 @@ fn a_recording_can_be_replayed_call_by_call() {
 /// After a restart both boards have new ports, and without mDNS neither knows the address of the other.
 #[test]
 fn a_new_ticket_leads_a_member_back_that_has_lost_the_others() {
-    let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (mut founder, mut guest) = founder_and_guest();
     for board in [&mut founder, &mut guest] {
-        board.signal(Signal::TERM);
-        assert_eq!(board.wait_exit(), Some(0));
+        assert_eq!(shut_down(board), Some(0));
     }
     founder.up("founder");
     let text = finish(guest.command(&["join", "-"]), &founder.ticket());

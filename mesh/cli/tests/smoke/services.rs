@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use hedgerow_testkit::{Board, until};
 use serde_json::Value;
 
+use crate::harness::boards::{copy_operator, founder_and_guest, until_elected};
 use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 
 /// A service that prints its name and port and then waits.
@@ -15,14 +16,10 @@ command = ["/bin/sh", "-c", "echo hello from $HEDGEROW_SERVICE on $PORT_HTTP; wh
 port = [{ name = "http" }, { name = "admin" }]
 "#;
 
-fn has_master(board: &Board) -> bool {
-    board.status().is_some_and(|status| status["master"]["reigns"] == true)
-}
-
 #[test]
 fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || has_master(&founder));
+    until_elected(&founder);
     assert!(founder.text(&["ps"]).out.starts_with("Nothing runs yet"));
     let ran = founder.text(&["run", &file(&founder, PRINTS_NAME)]).success();
     assert!(ran.out.contains("founder") && ran.out.contains("unprotected"), "{ran:?}");
@@ -61,7 +58,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
 #[test]
 fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || has_master(&founder));
+    until_elected(&founder);
     let port = |ran: &Value| ran["endpoints"][0].as_str().unwrap().to_owned();
     // This service needs some time to end.
     let slow = PRINTS_NAME.replace("while :;", "trap 'sleep 1.5; exit 0' TERM; while :;");
@@ -92,7 +89,7 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
 #[test]
 fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
     let founder = Board::founder(HEDGEROW);
-    until("a master is elected", || has_master(&founder));
+    until_elected(&founder);
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
     // The service itself does not notice that another process uses its port.
@@ -116,9 +113,8 @@ fn init_accepts_flags_for_a_board_only_with_up() {
 
 #[test]
 fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || has_master(&founder));
+    let (founder, guest) = founder_and_guest();
+    until_elected(&founder);
     // The root key can be kept offline.
     fs::remove_file(founder.home.join("root.key")).unwrap();
     let placed = founder.json(&["run", &file(&founder, PRINTS_NAME)]);
@@ -130,9 +126,7 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     until("both know it", || guest.ps()[0]["state"] == "running");
 
     // With the operator's key and credential, any board can give orders.
-    for secret in ["operator.key", "operator.credential"] {
-        fs::copy(founder.home.join(secret), guest.home.join(secret)).unwrap();
-    }
+    copy_operator(&founder, &guest);
     assert_eq!(guest.json(&["rm", "talks"])["done"], "removed");
     until("it is gone", || guest.ps() == Value::Array(Vec::new()));
 
@@ -143,9 +137,8 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
 
 #[test]
 fn a_leave_that_is_refused_moves_nothing() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
-    until("a master is elected", || has_master(&founder));
+    let (founder, guest) = founder_and_guest();
+    until_elected(&founder);
     founder.json(&["run", &file(&founder, PRINTS_NAME)]);
     let on_founder = || {
         let it = founder.ps()[0].clone();
@@ -171,7 +164,7 @@ fn a_leave_that_is_refused_moves_nothing() {
 #[test]
 fn the_only_board_of_a_service_leaves_only_by_force() {
     let mut founder = Board::founder(HEDGEROW);
-    until("a master is elected", || has_master(&founder));
+    until_elected(&founder);
     founder.json(&["run", &file(&founder, PRINTS_NAME)]);
     let message = founder.try_json(&["leave"]).failure(1, "services-stay");
     assert!(

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use hedgerow_testkit::{Board, TIMEOUT};
 use serde_json::Value;
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::program::{HEDGEROW, file};
 use crate::update::{RELEASE_0_3_1, released};
 
@@ -143,8 +144,7 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
 
 #[test]
 fn a_publication_is_received_on_the_other_board() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     let (status, _, text) = http(&founder, "POST", "/v1/publish/telemetry%3Ax%3Atemp", b"21");
     assert_eq!((status, text.as_str()), (200, "{\"done\":true}"));
     hedgerow_testkit::until("the other board has the message", || {

@@ -11,6 +11,7 @@ use hedgerow_testkit::{
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::harness::boards::shut_down;
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::program::HEDGEROW;
 use crate::revisions::operator;
@@ -315,8 +316,7 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
         );
     }
     let good = user_files.try_json(&founder, "backup usb").json()["backup"].clone();
-    guest.signal(Signal::TERM);
-    guest.wait_exit();
+    shut_down(&mut guest);
     for _ in 0..2 {
         let output =
             user_files.try_json(&founder, "backup usb --keep-last 1").failure(11, "incomplete");

@@ -4,8 +4,8 @@
 use std::fs;
 
 use hedgerow_testkit::{Board, finish, until};
-use rustix::process::Signal;
 
+use crate::harness::boards::{shut_down, until_connected};
 use crate::harness::machine::{in_1970, libfaketime};
 use crate::harness::program::HEDGEROW;
 
@@ -21,17 +21,14 @@ fn a_board_in_1970_is_let_in_and_comes_back() {
     let mut up = guest.up_command("guest");
     in_1970(&mut up, &library);
     guest.up_as(up);
-    until("both see both up", || {
-        [&founder, &guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
-    });
+    until_connected(&founder, &guest);
     let log = guest.log();
     assert!(log.contains("1970-01-02T"), "the clock does show 1970: {log}");
     let warnings = || guest.status().unwrap()["warnings"].to_string();
     assert!(warnings().contains("the clock shows 1970-01-02"), "{}", warnings());
 
     // After a restart its clock shows another time, but it is the same board with a higher incarnation.
-    guest.signal(Signal::TERM);
-    assert_eq!(guest.wait_exit(), Some(0));
+    assert_eq!(shut_down(&mut guest), Some(0));
     guest.up("guest");
     assert!(!guest.status().unwrap()["warnings"].to_string().contains("clock"));
     let id = guest.id();
@@ -60,9 +57,7 @@ fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
     let mut guest = Board::new(HEDGEROW);
     guest.join(ticket["ticket"].as_str().unwrap());
     guest.up("guest");
-    until("both see both up", || {
-        [&founder, &guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
-    });
+    until_connected(&founder, &guest);
 
     founder.until_master();
     let file = founder.home.join("service.toml");

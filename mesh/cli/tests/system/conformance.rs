@@ -11,6 +11,7 @@ use hedgerow_testkit::{
 };
 use serde_json::Value;
 
+use crate::harness::boards::token;
 use crate::harness::loopback::up_with;
 use crate::harness::machine::cached;
 use crate::harness::program::HEDGEROW;
@@ -41,10 +42,6 @@ impl Fixture {
         Some(Self { board, dir, lan })
     }
 
-    fn token(&self, role: &str) -> String {
-        self.board.json(&["token", "new", "--role", role])["token"].as_str().unwrap().to_owned()
-    }
-
     /// The samples that Prometheus has for a query. Empty while it does not answer.
     fn samples(&self, query: &str) -> Vec<Value> {
         let ask = format!("curl -s {PROMETHEUS}/api/v1/query --data-urlencode 'query={query}'");
@@ -64,7 +61,8 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     run.current_dir(fixture.dir.path()).env_clear().env("HOME", fixture.dir.path());
     run.env("SCHEMATHESIS_HOOKS", HOOKS).env("PYTHONDONTWRITEBYTECODE", "1");
     run.args(["run", &format!("http://{API}/openapi.json"), "--no-color", "--no-shrink"]);
-    run.args(["--header", &format!("Authorization: Bearer {}", fixture.token("operate"))]);
+    let token = token(&fixture.board, &["--role", "operate"]);
+    run.args(["--header", &format!("Authorization: Bearer {token}")]);
     run.args(["--seed", "1", "--max-examples", "5", "--phases", "coverage,fuzzing"]);
     run.args(["--generation-database", "none", "--suppress-health-check", "all"]);
     run.args(["--request-timeout", "60", "--max-redirects", "0"]);
@@ -88,8 +86,8 @@ fn prometheus_scrapes_the_metrics_with_a_token_and_not_without() {
         return;
     }
     let Some(fixture) = Fixture::new() else { return };
-    let (token, target) =
-        (fixture.token("read"), format!("static_configs: [{{targets: ['{API}']}}]"));
+    let token = token(&fixture.board, &["--role", "read"]);
+    let target = format!("static_configs: [{{targets: ['{API}']}}]");
     let settings = format!(
         "global: {{scrape_interval: 2s}}
 scrape_configs:

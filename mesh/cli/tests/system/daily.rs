@@ -6,6 +6,7 @@ use hedgerow::net::{Home, KeyFile};
 use hedgerow_testkit::{Board, Outcome, until};
 use serde_json::Value;
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::follow::Follow;
 use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
@@ -35,8 +36,7 @@ fn assert_log_ends_with_saved(board: &Board) {
 
 #[test]
 fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_the_service() {
-    let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (founder, mut guest) = founder_and_guest();
     run(&founder, "talks", 3_000, "place.constraints = ['node.hostname == guest']").json();
     // The guest has no operator's key.
     let mut all = [&founder, &guest].map(|board| Follow::start(board, &["talks"]));

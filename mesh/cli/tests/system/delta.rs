@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until};
+use hedgerow_testkit::{Outcome, TempDir, finish, temp_dir, until};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow, mode};
+use crate::harness::boards::founder_and_guest;
+use crate::harness::program::{assert_fits_screen, hedgerow, mode};
 
 /// Two versions of a folder, and a copy of the old one with other times and permissions.
 fn versions() -> TempDir {
@@ -77,8 +78,7 @@ fn a_refusal_says_why_and_leaves_nothing_behind() {
 
 #[test]
 fn status_shows_the_effort_with_the_measured_link_and_processor() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     let file = founder.home.join("noise.toml");
     let script = "head -c 2000000 /dev/urandom >state/data; exec sleep 100";
     fs::write(

@@ -10,6 +10,7 @@ use std::time::Instant;
 use hedgerow_testkit::{Board, SmallDisk, finish, until};
 use serde_json::Value;
 
+use crate::harness::boards::{founder_and_guest, until_connected};
 use crate::harness::program::HEDGEROW;
 
 /// Enough for a board and some tickets.
@@ -78,9 +79,7 @@ fn a_board_with_a_full_disk_keeps_its_journal_and_starts_again() {
     let after = founder.status().unwrap();
     assert_eq!(after["node"], before["node"], "the same board");
     assert!(after["incarnation"].as_u64() > before["incarnation"].as_u64(), "{after}");
-    until("both see both up", || {
-        [&founder, &guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
-    });
+    until_connected(&founder, &guest);
     let listed = founder.json(&["ticket", "ls"]);
     let listed = listed.as_array().unwrap();
     let is = |state: &str| -> BTreeSet<String> {
@@ -147,8 +146,7 @@ fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
 
 #[test]
 fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"while date >>state/x; do sleep 0.1; done\"]\n\
@@ -177,8 +175,7 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
 
 #[test]
 fn a_service_whose_disk_is_missing_continues_on_the_standby() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"ls state; exec sleep 1000\"]\nstate = \"state\"\n";

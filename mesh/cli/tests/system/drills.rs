@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, board_number, skip, temp_dir, until};
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::program::{HEDGEROW, file};
 use crate::health::service;
 use crate::update::{RELEASE_0_3_1, released};
@@ -77,8 +78,7 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
     if !rustix::process::geteuid().is_root() {
         return skip("only root may hold drills");
     }
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     founder.json(&["run", &file(&founder, DEPENDENT)]);
     until("the drill is reported, and the service is protected", || {

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use hedgerow_testkit::{Board, has_programs, until};
 use serde_json::Value;
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::program::{HEDGEROW, at_terminal, file};
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
@@ -71,8 +72,7 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
 
 #[test]
 fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     // `run` reports that the service does not work.
     founder.try_json(&["run", &file(&founder, NO_LISTENER)]).failure(1, "not-running");

@@ -12,6 +12,7 @@ use hedgerow_images::VolumeFiles;
 use hedgerow_testkit::{Board, CardReader, finish_within, until};
 use serde_json::Value;
 
+use crate::harness::boards::until_elected;
 use crate::harness::docker::Docker;
 use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
@@ -96,9 +97,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     let Some(_network) = own_network() else { return };
     let mut board = Board::initialized(HEDGEROW);
     up(&mut board, 0);
-    until("a master is elected", || {
-        board.status().is_some_and(|status| status["master"]["reigns"] == true)
-    });
+    until_elected(&board);
     let folder = board.home.parent().unwrap().to_owned();
     save_image(&folder, &folder.join("hello.tar"));
     // To `docker save`, a name without a tag would mean all tags.
@@ -219,9 +218,7 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     site.push_tools("");
     let mut board = Board::initialized(HEDGEROW);
     site.lan.up(&mut board, 0, "pi-0", "sd");
-    until("a master is elected", || {
-        board.status().is_some_and(|status| status["master"]["reigns"] == true)
-    });
+    until_elected(&board);
     let file = board.home.join("hedgerow.toml");
     // The person who runs the test may have a proxy.
     let set =

@@ -1,8 +1,8 @@
 //! Boards on a LAN: how they find each other, and which of their addresses they announce.
 
-use hedgerow_testkit::{Board, Lan, until};
-use rustix::process::Signal;
+use hedgerow_testkit::{Board, Lan};
 
+use crate::harness::boards::{shut_down, until_connected};
 use crate::harness::program::HEDGEROW;
 
 // mDNS ignores loopback, so this needs a real LAN.
@@ -13,8 +13,7 @@ fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() 
     lan.up(&mut founder, 0, "founder", "wan");
     let ticket = founder.ticket();
     // The founder gets another port, so the address in the ticket is wrong.
-    founder.signal(Signal::TERM);
-    founder.wait_exit();
+    shut_down(&mut founder);
     lan.up(&mut founder, 0, "founder", "wan");
     let mut guest = Board::new(HEDGEROW);
     guest.join(&ticket);
@@ -67,10 +66,4 @@ fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
             assert!(!board.log().lines().any(is_fault), "{}", board.log());
         }
     }
-}
-
-fn until_connected(founder: &Board, guest: &Board) {
-    until("both see both", || {
-        [founder, guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
-    });
 }

@@ -4,9 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, board_number, form_mesh, until, until_formed};
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
+use crate::harness::boards::shut_down;
 use crate::harness::program::HEDGEROW;
 use crate::health::service;
 
@@ -174,8 +175,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
 
     // `export` also works while the board's agent is stopped.
     let at = boards.iter().position(|board| board.home == active.home).unwrap();
-    boards[at].signal(Signal::TERM);
-    boards[at].wait_exit();
+    shut_down(&mut boards[at]);
     assert!(exported(&boards[at]) > again);
 }
 

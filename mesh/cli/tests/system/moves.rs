@@ -5,7 +5,8 @@ use std::fs;
 use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::program::{HEDGEROW, file};
+use crate::harness::boards::founder_and_guest;
+use crate::harness::program::file;
 use crate::health::service;
 
 /// A service that appends `+` to a state file when it starts, and `s` when it gets its stop signal.
@@ -26,8 +27,7 @@ fn log(board: &Board) -> String {
 
 #[test]
 fn each_planned_move_lets_the_service_save_first() {
-    let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (mut founder, mut guest) = founder_and_guest();
     founder.until_master();
     founder.json(&["run", &file(&founder, &saver(""))]);
     let runs_with = |wanted: &str| {
@@ -61,8 +61,7 @@ fn each_planned_move_lets_the_service_save_first() {
 
 #[test]
 fn what_a_stopped_service_has_saved_outlives_its_board() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     let file = file(&founder, &saver(""));
     assert_eq!(founder.json(&["run", &file])["active"], "guest");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hedgerow_testkit::{Board, Lan, form_mesh, round_trip, skip, until, until_formed};
 
+use crate::harness::boards::until_elected;
 use crate::harness::program::HEDGEROW;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
@@ -242,9 +243,7 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
     let mut nas = nas.spawn().unwrap();
     until("the machine listens", || !fs::read(&nas_log).unwrap().is_empty());
     lan.up(&mut board, 0, "Pihole", "sd");
-    until("a master is elected", || {
-        board.status().is_some_and(|it| it["master"]["reigns"] == true)
-    });
+    until_elected(&board);
     for (name, port, owner) in
         [("nas", "28402", "the machine at 192.0.2.2"), ("pihole", "28403", "a board of the mesh")]
     {

@@ -13,15 +13,8 @@ use hedgerow::proto::signed::Signed;
 use hedgerow::proto::wire::codec;
 use hedgerow_lab::{Lab, Link, Nat};
 use hedgerow_testkit::{Board, Outcome, finish, is_alive, until};
-use rustix::process::Signal;
 
-use crate::harness::program::HEDGEROW;
-
-fn two_boards() -> (Board, Board) {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
-    (founder, guest)
-}
+use crate::harness::boards::{founder_and_guest, shut_down};
 
 fn exec(from: &Board, args: &[&str]) -> Outcome {
     from.text(&[&["-o", "json", "exec"], args].concat())
@@ -47,7 +40,7 @@ fn sleeper(from: &Board) -> (Child, u32) {
 
 #[test]
 fn a_program_runs_on_another_board_with_input_output_and_exit_code() {
-    let (founder, guest) = two_boards();
+    let (founder, guest) = founder_and_guest();
     let script = r#"echo "$HEDGEROW_HOME" "$@"; echo oh >&2; cat; exit 42"#;
     for (name, board) in [("guest", &guest), ("founder", &founder)] {
         let Outcome { code, out, err } =
@@ -82,7 +75,7 @@ fn a_program_runs_on_another_board_with_input_output_and_exit_code() {
 
 #[test]
 fn a_program_ends_with_its_command_and_with_its_operator() {
-    let (founder, guest) = two_boards();
+    let (founder, guest) = founder_and_guest();
     let (mut command, id) = sleeper(&founder);
     command.kill().unwrap();
     command.wait().unwrap();
@@ -101,10 +94,9 @@ fn a_program_ends_with_its_command_and_with_its_operator() {
 
 #[test]
 fn the_operator_reads_status_and_logs_of_a_board_unless_that_board_forbids_it() {
-    let (founder, mut guest) = two_boards();
+    let (founder, mut guest) = founder_and_guest();
     let restart = |guest: &mut Board, access: &str| {
-        guest.signal(Signal::TERM);
-        guest.wait_exit();
+        shut_down(guest);
         fs::write(
             guest.home.join("hedgerow.toml"),
             format!("remote = '{access}'\nlabels.site = 'barn'"),
@@ -178,7 +170,7 @@ async fn open(from: &Board, target: NodeId) -> (Channel, [u8; 32]) {
 
 #[tokio::test]
 async fn a_replayed_command_is_refused() {
-    let (founder, guest) = two_boards();
+    let (founder, guest) = founder_and_guest();
     let target = NodeId::parse(guest.id().as_str().unwrap()).unwrap();
     let key = Home::at(&founder.home).key(KeyFile::Operator).unwrap();
     let (first, challenge) = open(&founder, target).await;

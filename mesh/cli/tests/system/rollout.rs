@@ -9,8 +9,8 @@ mod services;
 use std::fs;
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 
+use crate::harness::boards::shut_down;
 use crate::harness::kills::{Package, kill_at_each_step};
 use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::harness::publisher::{Publisher, version, without_upnp};
@@ -59,8 +59,7 @@ fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_prog
     assert_eq!([&publisher.board, &canary, &old].map(version), ["1", "1", ""]);
     until("it is still a member", || sees_all(&old));
 
-    old.signal(Signal::TERM);
-    assert_eq!(old.wait_exit(), Some(0));
+    assert_eq!(shut_down(&mut old), Some(0));
     old.program = current;
     without_upnp(&old);
     old.up("old");

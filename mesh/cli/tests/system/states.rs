@@ -16,6 +16,7 @@ use hedgerow_testkit::{Board, random_bytes, until};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
+use crate::harness::boards::founder_and_guest;
 use crate::harness::orders::orders;
 use crate::harness::program::HEDGEROW;
 
@@ -95,8 +96,7 @@ fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_
 
 #[test]
 fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies() {
-    let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
+    let (founder, mut guest) = founder_and_guest();
     run(&founder, &format!("{NOTES}keep_states.hourly = 0"), &[]);
     let notes = || founder.ps()[0].clone();
     until("it is protected", || notes()["ready"] == true);

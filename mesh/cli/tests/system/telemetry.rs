@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use hedgerow_testkit::{Board, get, temp_dir, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::harness::boards::shut_down;
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
 use crate::update::{RELEASE_0_3, released};
@@ -171,8 +171,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
 
     // The new agent never sees the service run.
     founder.json(&["stop", "web"]);
-    guest.signal(Signal::TERM);
-    guest.wait_exit();
+    shut_down(&mut guest);
     guest.up("guest");
     for seconds in [600, 3600, 604_800] {
         until("the history is there", || {

@@ -5,9 +5,10 @@ mod postgres;
 
 use std::fs;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::until;
 
-use crate::harness::program::{HEDGEROW, file};
+use crate::harness::boards::founder_and_guest;
+use crate::harness::program::file;
 use crate::health::service;
 
 /// A service that appends its version to a state file at each start, and then runs `line`.
@@ -25,8 +26,7 @@ update = "move"
 
 #[test]
 fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     founder.until_master();
     let run =
         |name, line, keys| founder.try_json(&["run", &file(&founder, &version(name, line, keys))]);

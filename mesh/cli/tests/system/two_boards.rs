@@ -8,6 +8,7 @@ use hedgerow_testkit::{Board, Lan, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::harness::boards::shut_down;
 use crate::harness::program::{HEDGEROW, file};
 
 const SERVICE: &str = "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n";
@@ -40,8 +41,7 @@ fn runs_on(board: &Board, name: &str) -> bool {
 #[test]
 fn the_vote_moves_before_either_board_stops() {
     let (mut founder, mut guest) = pair();
-    founder.signal(Signal::TERM);
-    founder.wait_exit();
+    shut_down(&mut founder);
     until("the guest continues", || decides(&guest, "guest") && runs_on(&guest, "guest"));
 
     founder.up("founder");

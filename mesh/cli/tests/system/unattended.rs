@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::harness::boards::shut_down;
 use crate::harness::program::HEDGEROW;
 
 /// Starts an agent that waits for a ticket file. Returns the paths of the ticket file and of the agent's log.
@@ -57,8 +57,7 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
         let message = message();
         message.contains("WATCHDOG=1") && message.contains("barn in the mesh home")
     });
-    board.signal(Signal::TERM);
-    assert_eq!(board.wait_exit(), Some(0));
+    assert_eq!(shut_down(&mut board), Some(0));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::UnshareFlags;
 
+use crate::harness::boards::{copy_operator, shut_down};
 use crate::harness::program::{HEDGEROW, file};
 use crate::harness::writers::Writers;
 use crate::images::{own_network, save_image_with};
@@ -328,9 +329,7 @@ fn mesh(programs: [&Path; 3], service: &str) -> Vec<Board> {
             None => drop(board.json(&["init", "home"])),
             Some(founder) => {
                 board.join(&founder.ticket());
-                for file in ["operator.key", "operator.credential"] {
-                    fs::copy(founder.home.join(file), board.home.join(file)).unwrap();
-                }
+                copy_operator(founder, &board);
             }
         }
         let folder = board.home.join("services/kv");
@@ -361,8 +360,7 @@ fn start(board: &mut Board, at: usize) {
 }
 
 fn restart(boards: &mut [Board], at: usize) {
-    boards[at].signal(Signal::TERM);
-    assert_eq!(boards[at].wait_exit(), Some(0), "{}", boards[at].log());
+    assert_eq!(shut_down(&mut boards[at]), Some(0), "{}", boards[at].log());
     start(&mut boards[at], at);
 }
 

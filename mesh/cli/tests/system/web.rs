@@ -13,8 +13,9 @@ use hedgerow_testkit::{Board, Lan, Outcome, Running, finish, has_programs, skip,
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use self::http::{Api, founder, logged, token, up};
+use self::http::{Api, founder, logged, up};
 use self::metrics::sample;
+use crate::harness::boards::token;
 use crate::harness::loopback::add_board;
 use crate::harness::program::{HEDGEROW, assert_fits_screen, file, mode};
 

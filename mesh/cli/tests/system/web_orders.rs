@@ -8,10 +8,10 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, finish, until};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::caller::Caller;
+use crate::harness::boards::shut_down;
 use crate::harness::containers::Home;
 use crate::harness::program::HEDGEROW;
 
@@ -209,8 +209,7 @@ fn a_board_starts_although_the_api_of_its_settings_cannot() {
         fs::write(board.home.join("hedgerow.toml"), format!("api = \"{address}\"")).unwrap();
         board.up("founder");
         assert!(board.log().contains(text), "{}", board.log());
-        board.signal(Signal::TERM);
-        board.wait_exit();
+        shut_down(&mut board);
     }
 }
 

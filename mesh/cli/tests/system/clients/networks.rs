@@ -5,8 +5,8 @@ use std::os::unix::fs::chown;
 
 use hedgerow_lab::{Host, Lab, Link, Nat};
 use hedgerow_testkit::{Board, Lan, finish, temp_dir, until};
-use rustix::process::Signal;
 
+use crate::harness::boards::shut_down;
 use crate::harness::loopback::{own_network, save_image_with};
 use crate::harness::program::HEDGEROW;
 
@@ -85,8 +85,7 @@ fn a_client_finds_a_board_whose_address_has_changed() {
     lan.up(&mut founder, 0, "founder", "wan");
     lan.go_to(1);
     let client = founder.client();
-    founder.signal(Signal::TERM);
-    founder.wait_exit();
+    shut_down(&mut founder);
     lan.up(&mut founder, 0, "founder", "wan");
     until("the client finds it", || client.try_json(&["ps"]).code == Some(0));
     let mut without_mdns = client.command(&["ps", "-o", "json"]);

@@ -8,8 +8,8 @@ use hedgerow_testkit::{
     Board, children, finish, finish_within, has_root, is_alive, temp_dir, until,
 };
 use hedgerow_updates::steps::Programs;
-use rustix::process::Signal;
 
+use crate::harness::boards::shut_down;
 use crate::harness::program::{HEDGEROW, hedgerow};
 use crate::harness::publisher::Publisher;
 
@@ -27,8 +27,7 @@ fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
     }
     let agents = children(first);
     assert_eq!(agents.len(), 1, "the first process is the launcher now");
-    publisher.board.signal(Signal::TERM);
-    assert_eq!(publisher.board.wait_exit(), Some(0));
+    assert_eq!(shut_down(&mut publisher.board), Some(0));
     until("its agent has ended", || !is_alive(agents[0]));
 }
 

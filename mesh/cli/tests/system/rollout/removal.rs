@@ -4,8 +4,8 @@
 use std::fs;
 
 use hedgerow_testkit::{Board, until};
-use rustix::process::Signal;
 
+use crate::harness::boards::shut_down;
 use crate::harness::program::HEDGEROW;
 use crate::harness::publisher::{Publisher, version, without_upnp};
 use crate::update::{RELEASE_0_3, released};
@@ -83,8 +83,7 @@ fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     let warnings = publisher.board.updates()["warnings"].to_string();
     assert!(warnings.contains("old keeps app until"), "{warnings}");
 
-    old.signal(Signal::TERM);
-    old.wait_exit();
+    shut_down(&mut old);
     old.program = current;
     old.up("old");
     until("it has caught up", || fs::read_dir(old.home.join("files")).unwrap().count() == 0);

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use hedgerow_testkit::{Board, random_bytes, until};
 
 use super::{NOTES, run, state};
-use crate::harness::program::HEDGEROW;
+use crate::harness::boards::founder_and_guest;
 
 /// Flips a bit of these bytes in the packs of a board.
 fn damage(board: &Board, bytes: &[u8]) {
@@ -27,8 +27,7 @@ fn damage(board: &Board, bytes: &[u8]) {
 
 #[test]
 fn a_standby_that_has_lost_its_newest_state_protects_nothing() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     // With the write log, a new state would follow at once.
     run(&founder, &NOTES.replace("every =", "engine = 'folder', every ="), &["--drill", "off"]);
     until("it is protected", || founder.ps()[0]["ready"] == true);
@@ -49,8 +48,7 @@ fn a_standby_that_has_lost_its_newest_state_protects_nothing() {
 
 #[test]
 fn each_board_repairs_the_other_and_damage_is_reported() {
-    let founder = Board::founder(HEDGEROW);
-    let guest = Board::joined(&founder, "guest");
+    let (founder, guest) = founder_and_guest();
     run(&founder, &NOTES.replace("every", "engine = 'folder', every"), &["--drill", "off"]);
     until("it is protected", || founder.ps()[0]["ready"] == true);
     let active = if founder.ps()[0]["active"] == "founder" { &founder } else { &guest };

@@ -7,6 +7,7 @@ use std::time::Instant;
 use hedgerow_testkit::{Board, TIMEOUT, until};
 use serde_json::Value;
 
+use crate::harness::boards::token;
 use crate::harness::program::HEDGEROW;
 
 /// A server on loopback, and the token that is sent to it.
@@ -35,10 +36,6 @@ pub(super) fn logged(board: &Board, field: &str) -> String {
     until("the API listens", || board.log().contains("the API listens"));
     let log = board.log();
     log.split(&format!("{field}=\"")).nth(1).unwrap().split('"').next().unwrap().to_owned()
-}
-
-pub(super) fn token(board: &Board, flags: &[&str]) -> String {
-    board.json(&[&["token", "new"], flags].concat())["token"].as_str().unwrap().to_owned()
 }
 
 /// Starts the first board of a mesh with these settings. Returns the board, and its API with a token of the role

@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use hedgerow_testkit::{Board, Running, finish, until_some};
 use serde_json::Value;
 
+use crate::harness::boards::token;
+
 pub(super) struct Caller<'a> {
     url: String,
     token: String,
@@ -19,7 +21,8 @@ impl<'a> Caller<'a> {
     /// The API of a board that was started with `--api`.
     pub(super) fn of(board: &Board, role: &str) -> Self {
         let url = url_in(&board.log()).expect("the log has the address");
-        Self { url, token: token(board, role), enter: &|| Command::new("env"), _server: None }
+        let token = token(board, &["--role", role]);
+        Self { url, token, enter: &|| Command::new("env"), _server: None }
     }
 
     /// Starts `hedgerow dashboard` with this folder.
@@ -30,7 +33,7 @@ impl<'a> Caller<'a> {
         let server = Running(command.spawn().unwrap());
         let url =
             until_some("the dashboard listens", || url_in(&fs::read_to_string(&out).unwrap()));
-        Self { url, token: token(board, "operate"), enter, _server: Some(server) }
+        Self { url, token: token(board, &["--role", "operate"]), enter, _server: Some(server) }
     }
 
     /// The status and the answer of a request such as `POST /v1/rebalance`. `null` is no body.
@@ -88,10 +91,6 @@ impl<'a> Caller<'a> {
         curl.arg(format!("{}{path}", self.url));
         curl
     }
-}
-
-fn token(board: &Board, role: &str) -> String {
-    board.json(&["token", "new", "--role", role])["token"].as_str().unwrap().to_owned()
 }
 
 fn url_in(text: &str) -> Option<String> {
