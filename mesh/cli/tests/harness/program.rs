@@ -44,3 +44,9 @@ pub(crate) fn file(board: &Board, text: &str) -> String {
     fs::write(&path, text).unwrap();
     path.display().to_string()
 }
+
+/// Writes a file that everyone may execute.
+pub(crate) fn write_script(path: &Path, script: impl AsRef<[u8]>) {
+    fs::write(path, script).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}

@@ -1,18 +1,16 @@
 //! Mistakes that are easy to make with files from another computer: the message names the cause.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, finish, temp_dir, until};
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, write_script};
 
 /// Runs a service with this script as its program, and returns the reason for the failure that `ps` shows.
 fn why(board: &Board, name: &str, script: &str) -> String {
     let program = board.home.join(name);
-    fs::write(&program, script).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&program, script);
     let file = board.home.join(format!("{name}.toml"));
     fs::write(&file, format!("name = {name:?}\ncommand = [{program:?}]\n")).unwrap();
     let ran = board.try_json(&["run", file.to_str().unwrap()]);

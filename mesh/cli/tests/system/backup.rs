@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use hedgerow_testkit::{
     Board, Outcome, SmallDisk, TIMEOUT, TempDir, board_number, files_below, finish, finish_within,
-    random_bytes, temp_dir, until,
+    random_bytes, temp_dir, until, write_file,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -91,10 +91,8 @@ fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
                   trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
     save_image_with(user_files.0.path(), &user_files.path("image.tar"), script);
-    fs::create_dir(user_files.path("seed")).unwrap();
-    fs::write(user_files.path("seed/text"), random_bytes(1, 1 << 20)).unwrap();
-    fs::create_dir(user_files.path("first")).unwrap();
-    fs::write(user_files.path("first/rows"), "imported").unwrap();
+    write_file(&user_files.path("seed/text"), random_bytes(1, 1 << 20));
+    write_file(&user_files.path("first/rows"), "imported");
     let photos = user_files.path("photos").display().to_string();
     fs::create_dir(&photos).unwrap();
     for name in ["shop", "wiki"] {

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use hedgerow_testkit::{Outcome, finish_within, until};
+use hedgerow_testkit::{Outcome, finish_within, until, write_file};
 use serde_json::Value;
 
 use crate::harness::containers::Home;
@@ -50,8 +50,7 @@ struct Project {
 impl Project {
     fn new(home: Home) -> Self {
         let folder = home.dir.path().join("shop");
-        fs::create_dir_all(folder.join("data")).unwrap();
-        fs::write(folder.join("data/rows"), "first\n").unwrap();
+        write_file(&folder.join("data/rows"), "first\n");
         fs::write(folder.join("compose.yaml"), FRAGILE).unwrap();
         Self { home, folder }
     }

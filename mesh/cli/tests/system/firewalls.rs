@@ -3,13 +3,10 @@
 mod fixture;
 mod topologies;
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-
 use hedgerow_testkit::{Board, until};
 
 use self::fixture::Fixture;
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, write_script};
 use crate::update::{RELEASE_0_3, released};
 
 const BOARD: usize = 0;
@@ -99,9 +96,7 @@ fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
           "--zone=trusted --remove-interface=hedge-+") nft flush chain inet firewalld zones;;
           *) exit 2;;
         esac"#;
-    fs::write(fixture.path("bin/firewall-cmd"), command).unwrap();
-    fs::set_permissions(fixture.path("bin/firewall-cmd"), fs::Permissions::from_mode(0o755))
-        .unwrap();
+    write_script(&fixture.path("bin/firewall-cmd"), command);
     fixture.on(
         BOARD,
         "nft 'table inet firewalld { chain zones { }; chain forward { type filter hook forward priority 10

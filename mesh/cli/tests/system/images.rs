@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -18,17 +18,14 @@ use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
 };
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, write_script};
 use crate::harness::site::Site;
+use crate::health::service;
 
 /// Writes an image archive in the format of `docker save`. The image prints a greeting.
 fn save_image(folder: &Path, archive: &Path) {
     let script = "trap exit TERM; echo hello from $HOSTNAME; /bin/busybox sleep 1000 & wait";
     save_image_with(folder, archive, script);
-}
-
-fn hello(board: &Board) -> Value {
-    board.ps()[0].clone()
 }
 
 /// Runs a command that may have to fetch images.
@@ -53,15 +50,15 @@ fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
     let mut actives = vec![ran["active"].clone()];
     for _ in 0..2 {
         until("the standby has the image", || {
-            let row = hello(&boards[0]);
+            let row = service(&boards[0]);
             row["ready"] == true && row["unable"] != true
         });
         boards[0].json(&["failover", "hello"]);
         until("it runs there", || {
-            let row = hello(&boards[0]);
+            let row = service(&boards[0]);
             row["state"] == "running" && row["active"] != *actives.last().unwrap()
         });
-        actives.push(hello(&boards[0])["active"].clone());
+        actives.push(service(&boards[0])["active"].clone());
     }
     let with_image = boards.iter().filter(|board| {
         let roots = fs::read_dir(board.home.join("images/roots"));
@@ -110,8 +107,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
         "#!/bin/sh\n[ \"$1 $2 $4\" = 'save --output {image}:latest' ] && exec cp {}/hello.tar \"$3\"\n",
         folder.display()
     );
-    fs::write(programs.join("docker"), docker).unwrap();
-    fs::set_permissions(programs.join("docker"), fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&programs.join("docker"), docker);
     let command = |image: &str| {
         let mut command = board.command(&["run", "--image", image]);
         command.env("PATH", &programs).env("DOCKER_CONFIG", &folder);

@@ -55,6 +55,18 @@ fn exchange(board: &Board, address: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     Some(answer)
 }
 
+/// Runs the service `echo` on the board with the label `runs=yes`.
+fn run_echo(lab: &Lab, hub: &Board) {
+    let (file, program) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
+    std::fs::write(&program, include_str!("nat/echo.py")).unwrap();
+    let service = format!(
+        "name = 'echo'\ncommand = ['python3', {program:?}]\nplace = {{ labels = {{ runs = 'yes' }} }}
+         port = [{{ name = 'echo', publish = 7000 }}, {{ name = 'plain' }}, {{ name = 'local' }}]"
+    );
+    std::fs::write(&file, service).unwrap();
+    wait(hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+}
+
 #[test]
 fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
     let Some(lab) = Lab::or_skip() else { return };
@@ -107,14 +119,7 @@ fn boards_find_their_relay_by_its_name_after_its_address_has_changed() {
     let [barn, car] =
         ["barn", "car"].map(|name| hub.invite(host(Nat::Symmetric, name), &[]).unwrap());
     until_path(&barn, "car", "relay via hub");
-    let (file, echo) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
-    std::fs::write(&echo, include_str!("nat/echo.py")).unwrap();
-    let service = format!(
-        "name = 'echo'\ncommand = ['python3', {echo:?}]\nplace = {{ labels = {{ runs = 'yes' }} }}
-         port = [{{ name = 'echo', publish = 7000 }}, {{ name = 'plain' }}, {{ name = 'local' }}]"
-    );
-    std::fs::write(&file, service).unwrap();
-    wait(&hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+    run_echo(&lab, &hub);
 
     // The hub cannot dial a board behind a NAT, so the boards can reconnect only through the hub's DNS name.
     hub.host.move_to(&lab.site(Nat::Public, Link::WAN).unwrap()).unwrap();
@@ -138,14 +143,7 @@ fn clients_reach_a_service_through_a_relay() {
     let _barn = hub.invite(host(&lab, Nat::Symmetric, "barn"), &["--label", "runs=yes"]).unwrap();
     let car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
     until_path(&car, "barn", "relay via hub");
-    let (file, program) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
-    std::fs::write(&program, include_str!("nat/echo.py")).unwrap();
-    let service = format!(
-        "name = 'echo'\ncommand = ['python3', {program:?}]\nplace = {{ labels = {{ runs = 'yes' }} }}
-         port = [{{ name = 'echo', publish = 7000 }}, {{ name = 'plain' }}, {{ name = 'local' }}]"
-    );
-    std::fs::write(&file, service).unwrap();
-    wait(&hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+    run_echo(&lab, &hub);
 
     let large: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
     wait(&car, "the published port", || exchange(&car, PUBLISHED, &large).as_ref() == Some(&large));

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use hedgerow_testkit::{Board, Outcome, TempDir, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Outcome, TempDir, skip, temp_dir, until, write_file};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::process::geteuid;
 use serde_json::Value;
@@ -230,8 +230,7 @@ fn a_service_changes_no_folder_of_the_board_and_gets_no_file_through_a_link() {
     let fixture = Fixture::new();
     let folders = ["program", "compose", "files", ".hedgerow-later", "mine", "services/vault"];
     for folder in folders.map(|name| fixture.board.home.join(name)) {
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("file"), SECRET).unwrap();
+        write_file(&folder.join("file"), SECRET);
     }
     fixture.run().json();
     // The service's `command` has this link as an argument.

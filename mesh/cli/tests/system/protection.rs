@@ -14,10 +14,8 @@ fn founder_with(script: &str) -> Board {
 fn founder_with_keys(script: &str, keys: &str) -> Board {
     let founder = Board::founder(HEDGEROW);
     founder.until_master();
-    let file = founder.home.join("a.toml");
     let command = format!("['sh', '-c', '{script}; echo written; exec sleep 1000']");
-    fs::write(&file, format!("name = 'a'\ncommand = {command}\nstate = 'state'\n{keys}")).unwrap();
-    founder.json(&["run", file.to_str().unwrap()]);
+    founder.run("a.toml", &format!("name = 'a'\ncommand = {command}\nstate = 'state'\n{keys}"));
     until("it has written", || founder.text(&["logs", "a"]).out.contains("written"));
     founder
 }
@@ -46,8 +44,7 @@ fn a_standby_without_space_to_start_is_reported_and_replaced() {
     }
     assert!(small.text(&["why", "a"]).prose().contains("of free disk space"));
     founder.try_json(&["failover", "a"]).failure(1, "standby-unable");
-    let mut large = Board::new(HEDGEROW);
-    large.init_or_join(Some(&founder));
+    let mut large = Board::invited_by(&founder);
     large.up("large");
     until_protected_by(&founder, "large");
 }

@@ -8,7 +8,7 @@ mod services;
 
 use std::fs;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, until, write_file};
 
 use crate::harness::boards::shut_down;
 use crate::harness::kills::{Package, kill_at_each_step};
@@ -124,8 +124,7 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
 fn a_removed_package_gives_its_path_back_and_its_name_is_free() {
     let publisher = Publisher::new();
     let (founder, guest) = (&publisher.board, publisher.guest("guest"));
-    fs::create_dir_all(founder.home.join("files/app")).unwrap();
-    fs::write(founder.home.join("files/app/version"), "by hand").unwrap();
+    write_file(&founder.home.join("files/app/version"), "by hand");
     for text in ["1", "2"] {
         publisher.add(text, &[]);
         publisher.push_ok();
@@ -153,8 +152,7 @@ fn a_removed_package_gives_its_path_back_and_its_name_is_free() {
 fn a_failed_first_release_leaves_the_files_that_were_there() {
     let publisher = Publisher::new();
     let (board, app) = (&publisher.board, publisher.board.home.join("files/app"));
-    fs::create_dir_all(&app).unwrap();
-    fs::write(app.join("version"), "by hand").unwrap();
+    write_file(&app.join("version"), "by hand");
     let failures = [
         (["--preflight", "echo x > version"], "has changed"),
         (["--preflight", "sleep 600"], "killed after"),

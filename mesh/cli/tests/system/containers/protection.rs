@@ -1,12 +1,12 @@
 //! What ends the protection of containers although their volumes are copied.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use hedgerow_testkit::{finish, temp_dir, until};
 use serde_json::Value;
 
 use super::shells::Shells;
+use crate::harness::program::write_script;
 
 /// The text of the problem with this code, as the first board sees it.
 fn problem(shells: &Shells, code: &str) -> Option<String> {
@@ -53,8 +53,7 @@ fn a_standby_whose_runc_fails_is_not_ready() {
         "#!/bin/sh\ncase \"$*\" in *{}*) exit 1;; esac\nPATH=${{PATH#*:}} exec runc \"$@\"\n",
         shells.boards[1].home.display()
     );
-    fs::write(&runc, script).unwrap();
-    fs::set_permissions(&runc, fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&runc, script);
 
     shells.boards[0].json(&["drain", "pi-1"]);
     shells.try_run("app", &[("one", "'named:/data'", "")], &[]).json();

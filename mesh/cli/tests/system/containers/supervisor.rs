@@ -1,11 +1,11 @@
 //! How containers start, are checked, are copied and stop.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use hedgerow_testkit::until;
 
 use crate::harness::containers::Home;
+use crate::harness::program::write_script;
 
 /// `web` changes files of its image at its first start. `web` also needs longer to stop than the 5 s that a process
 /// service gets. `db` must stop after `web`.
@@ -84,8 +84,7 @@ fn a_container_that_keeps_others_waiting_is_named() {
     home.until_why(active, "the container cannot run `/data/check`. Container web waits for it");
 
     let volume = home.boards[active].home.join("services/shop/volumes/data");
-    fs::write(volume.join("new"), "#!/bin/sh\n").unwrap();
-    fs::set_permissions(volume.join("new"), fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&volume.join("new"), "#!/bin/sh\n");
     fs::rename(volume.join("new"), volume.join("check")).unwrap();
     until("web has started", || !home.page(0, "moved").is_empty());
     home.until(active, "no container is late", |it| {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use hedgerow::orders::{InitialState, OpenPart, Part, Restored};
 use hedgerow_replication::chunk::MemChunks;
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, until, write_file};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::process::geteuid;
 use tokio::runtime::Runtime;
@@ -144,8 +144,7 @@ fn containers_come_back_with_their_image_their_imports_and_their_volumes() {
     let folder = old.home.parent().unwrap().to_owned();
     let script = "echo $(/bin/busybox cat /pages/page /data/word); exec /bin/busybox sleep 600";
     save_image_with(&folder, &folder.join("hello.tar"), script);
-    fs::create_dir(folder.join("pages")).unwrap();
-    fs::write(folder.join("pages/page"), "page\0").unwrap();
+    write_file(&folder.join("pages/page"), "page\0");
     let compose = "name: hello\nvolumes: { data: {} }\nservices: { hello: { image: ./hello.tar, \
                    stop_grace_period: 0s, volumes: ['data:/data', './pages:/pages:ro'] } }";
     fs::write(folder.join("compose.yaml"), compose).unwrap();
@@ -153,8 +152,7 @@ fn containers_come_back_with_their_image_their_imports_and_their_volumes() {
     fs::write(old.home.join("services/hello/volumes/data/word"), "-saved").unwrap();
     // These files are imported by another service, so they must not be readable through `hello`.
     let other = compose.replace("name: hello", "name: other").replace("./pages", "./secret");
-    fs::create_dir(folder.join("secret")).unwrap();
-    fs::write(folder.join("secret/page"), "secret\0").unwrap();
+    write_file(&folder.join("secret/page"), "secret\0");
     fs::write(folder.join("other.yaml"), other).unwrap();
     old.json(&["run", folder.join("other.yaml").to_str().unwrap()]);
 
