@@ -25,6 +25,27 @@ pub(crate) fn assert_fits_screen(text: &str) {
     }
 }
 
+/// Checks that the text contains each of the parts.
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
+}
+
+/// A check of why a command failed.
+pub(crate) trait FailsWith {
+    /// Like [`Outcome::failure`], and checks that the message contains `part`.
+    fn fails_with(&self, exit: i32, code: &str, part: &str);
+}
+
+impl FailsWith for Outcome {
+    #[track_caller]
+    fn fails_with(&self, exit: i32, code: &str, part: &str) {
+        assert_contains(&self.failure(exit, code), &[part]);
+    }
+}
+
 /// The permission bits of a file.
 pub(crate) fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use hedgerow_testkit::{Board, finish, temp_dir, until};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_fits_screen, hedgerow};
 
 #[test]
 fn each_kind_of_damaged_ticket_has_its_own_message() {
@@ -16,8 +16,7 @@ fn each_kind_of_damaged_ticket_has_its_own_message() {
     assert!(foreign.contains("does not begin with `hedge1`"), "{foreign}");
     let cut = guest.try_json(&["join", &ticket[..ticket.len() - 9]]).failure(5, "ticket-damaged");
     assert!(cut.contains("not copied completely"), "{cut}");
-    let newer = guest.try_json(&["join", "hedge2abc"]).failure(5, "ticket-newer");
-    assert!(newer.contains("update this board"), "{newer}");
+    guest.try_json(&["join", "hedge2abc"]).fails_with(5, "ticket-newer", "update this board");
     let empty = finish(guest.command(&["join", "-", "-o", "json"]), "");
     empty.failure(5, "not-a-ticket");
     assert!(!guest.home.exists(), "an invalid ticket must not create a folder");
@@ -138,8 +137,7 @@ fn a_folder_is_for_one_daemon_and_one_mesh() {
 
     let other = Board::new(HEDGEROW);
     other.json(&["init", "other"]);
-    let message = other.try_json(&["init", "third"]).failure(7, "belongs-already");
-    assert!(message.contains("never changes its mesh"), "{message}");
+    other.try_json(&["init", "third"]).fails_with(7, "belongs-already", "never changes its mesh");
     let foreign = board.ticket();
     other.try_json(&["join", &foreign]).failure(5, "other-mesh");
 }

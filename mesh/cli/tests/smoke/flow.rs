@@ -8,7 +8,7 @@ use rustix::process::geteuid;
 use serde_json::Value;
 
 use crate::harness::boards::founder_and_guest;
-use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_fits_screen, mode};
 
 #[test]
 fn a_mesh_of_two_from_init_to_leave() {
@@ -51,8 +51,7 @@ fn a_mesh_of_two_from_init_to_leave() {
     let text = founder.text(&["status"]).out;
     assert!(text.contains("1 up, 1 left"), "{text}");
     assert_fits_screen(&text);
-    let error = guest.try_json(&["up"]).failure(1, "has-left");
-    assert!(error.contains("hedgerow join TICKET"), "{error}");
+    guest.try_json(&["up"]).fails_with(1, "has-left", "hedgerow join TICKET");
 
     // A refused ticket does not bind the board: it can use the next one.
     let revoked = founder.json(&["ticket", "new"]);

@@ -9,7 +9,7 @@ use hedgerow_testkit::{Board, finish, until};
 use rustix::process::Signal;
 
 use crate::harness::boards::{founder_and_guest, shut_down};
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 
 /// The first call of a recording whose effects differ in a replay.
 fn first_mismatch(recording: Recording) -> Option<usize> {
@@ -107,8 +107,7 @@ fn a_recording_can_be_replayed_call_by_call() {
 
     let mut again = guest.up_command("guest");
     again.arg("--record").arg(&file);
-    let message = hedgerow_testkit::finish(again, "").failure(7, "recording");
-    assert!(message.contains("does not exist yet"), "{message}");
+    hedgerow_testkit::finish(again, "").fails_with(7, "recording", "does not exist yet");
     assert_eq!(crate::harness::program::mode(&file), 0o600, "a recording contains the private key");
 }
 

@@ -7,7 +7,9 @@ use hedgerow_testkit::{Board, until};
 use serde_json::Value;
 
 use crate::harness::boards::{copy_operator, founder_and_guest, until_elected};
-use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
+use crate::harness::program::{
+    FailsWith as _, HEDGEROW, assert_contains, assert_fits_screen, file,
+};
 
 /// A service that prints its name and port and then waits.
 const PRINTS_NAME: &str = r#"
@@ -79,8 +81,7 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     founder.json(&["rm", "brief"]);
 
     let missing = "name = \"bad\"\ncommand = [\"./nowhere\"]";
-    let message = founder.try_json(&["run", &file(&founder, missing)]).failure(1, "not-running");
-    assert!(message.contains("hedgerow"), "{message}");
+    founder.try_json(&["run", &file(&founder, missing)]).fails_with(1, "not-running", "hedgerow");
     let bad = founder.ps().as_array().unwrap().clone();
     let why = bad.iter().find(|it| it["instance"] == "bad").unwrap()["why"].to_string();
     assert!(why.contains("./nowhere (looked up in ") && why.contains("services/bad)"), "{why}");
@@ -106,8 +107,7 @@ fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
 #[test]
 fn init_accepts_flags_for_a_board_only_with_up() {
     let board = Board::new(HEDGEROW);
-    let message = board.try_json(&["init", "home", "--name", "pi-1"]).failure(2, "without-up");
-    assert!(message.contains("add --up"), "{message}");
+    board.try_json(&["init", "home", "--name", "pi-1"]).fails_with(2, "without-up", "add --up");
     assert!(!board.home.exists(), "the command must fail before it creates anything");
 }
 
@@ -131,8 +131,7 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     until("it is gone", || guest.ps() == Value::Array(Vec::new()));
 
     fs::remove_file(founder.home.join("operator.credential")).unwrap();
-    let message = founder.try_json(&["stop", "talks"]).failure(7, "no-operator");
-    assert!(message.contains("operator.credential"), "{message}");
+    founder.try_json(&["stop", "talks"]).fails_with(7, "no-operator", "operator.credential");
 }
 
 #[test]
@@ -151,8 +150,7 @@ fn a_leave_that_is_refused_moves_nothing() {
     }
     until("it runs on the founder, and is protected", || on_founder().is_some());
     let before = on_founder();
-    let message = founder.try_json(&["leave"]).failure(1, "decides-alone");
-    assert!(message.contains("needed to decide"), "{message}");
+    founder.try_json(&["leave"]).fails_with(1, "decides-alone", "needed to decide");
     assert_eq!(on_founder(), before);
     // The other board may leave, and its role as standby ends.
     guest.json(&["leave"]);
@@ -167,18 +165,12 @@ fn the_only_board_of_a_service_leaves_only_by_force() {
     until_elected(&founder);
     founder.json(&["run", &file(&founder, PRINTS_NAME)]);
     let message = founder.try_json(&["leave"]).failure(1, "services-stay");
-    assert!(
-        message.contains("`talks` needs this board") && message.contains("--force"),
-        "{message}"
-    );
+    assert_contains(&message, &["`talks` needs this board", "--force"]);
     assert_eq!(founder.json(&["ps"])[0]["state"], "running");
     founder.json(&["leave", "--force"]);
     assert_eq!(founder.wait_exit(), Some(0));
     let message = founder.try_json(&["status"]).failure(3, "no-daemon");
-    assert!(
-        message.contains("has left its mesh") && message.contains("hedgerow join TICKET"),
-        "{message}"
-    );
+    assert_contains(&message, &["has left its mesh", "hedgerow join TICKET"]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::loopback::{add_board, mesh_of};
-use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_fits_screen, file};
 use crate::harness::publisher::{Publisher, version};
 use crate::health::service;
 
@@ -131,10 +131,9 @@ fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
     let (client, thief) = (founder.client(), founder.client());
     fs::copy(client.home.join("operator.credential"), thief.home.join("operator.credential"))
         .unwrap();
-    let refused = thief.try_json(&["status"]).failure(1, "refused");
-    assert!(refused.contains("not signed by an operator"), "{refused}");
+    thief.try_json(&["status"]).fails_with(1, "refused", "not signed by an operator");
     fs::remove_file(thief.home.join("operator.key")).unwrap();
-    assert!(thief.try_json(&["ps"]).failure(7, "data-folder").contains("join --client"));
+    thief.try_json(&["ps"]).fails_with(7, "data-folder", "join --client");
 
     // Only the gateway can end this command, because the command starts no remote task.
     let mut events = Background::start(&client, &["events", "-f", "-o", "json"]);

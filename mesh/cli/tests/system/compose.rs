@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::harness::containers::Home;
 use crate::harness::docker::Docker;
+use crate::harness::program::FailsWith as _;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/compose");
 const IMAGE: &str = "127.0.0.1:5000/mosquitto:2";
@@ -262,8 +263,7 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.ok("compose exec db sh -c 'echo second >>/data/rows'");
     shop.hedgerow("-o json compose stop cache").failure(4, "not-found");
     shop.hedgerow("-o json compose run --rm -v /tmp:/backup db ls").failure(2, "usage");
-    let message = shop.hedgerow("-o json compose down -v").failure(1, "leaves-data");
-    assert!(message.contains("show shop --to"), "{message}");
+    shop.hedgerow("-o json compose down -v").fails_with(1, "leaves-data", "show shop --to");
     let same = shop.hedgerow("compose up -d");
     assert!(same.code == Some(0) && same.err.contains("keeps its present version"), "{same:?}");
     assert!(!shop.ok("history shop").contains("2 present"), "`up` has kept the option of `run`");

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness::boards::founder_and_guest;
 use crate::harness::follow::Follow;
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 use crate::update::{RELEASE_0_3, released};
 
 /// A service that prints numbered lines. With a large `WIDTH`, the lines fill one log file in about a second.
@@ -51,9 +51,7 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
     let after = founder.json(&["ps"])[0].take();
     assert_eq!((&after["epoch"], &after["failing"]), (&before["epoch"], &false.into()));
     until("its board tells the uptime", || founder.json(&["ps"])[0]["uptime_ms"].is_u64());
-    assert!(
-        guest.try_json(&["restart", "talks"]).failure(7, "no-operator").contains("operator.key")
-    );
+    guest.try_json(&["restart", "talks"]).fails_with(7, "no-operator", "operator.key");
     founder.json(&["stop", "talks"]);
     founder.try_json(&["restart", "talks"]).failure(1, "stopped");
     for follow in &mut all {
@@ -102,7 +100,7 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
     for file in ["operator.key", "operator.credential"] {
         fs::remove_file(board.home.join(file)).unwrap();
     }
-    assert!(board.try_json(&["start", "web"]).failure(1, "refused").contains("a revoked operator"));
+    board.try_json(&["start", "web"]).fails_with(1, "refused", "a revoked operator");
 }
 
 #[test]
@@ -118,7 +116,7 @@ fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
     assert!(!board.log().contains("service agent: "), "it is no failure: {}", board.log());
     board.json(&["stop", "agent"]);
     until("it is gone", || board.ps()[0].is_null());
-    assert!(board.try_json(&["start", "agent"]).failure(1, "failed").contains("rollback"));
+    board.try_json(&["start", "agent"]).fails_with(1, "failed", "rollback");
 }
 
 #[test]
@@ -132,9 +130,7 @@ fn a_log_on_a_board_of_release_0_3_is_filtered_and_followed() {
     until("it runs", || run(&founder, "talks", 1, "place.labels.site = 'barn'").code == Some(0));
     let mut follow = Follow::start(&founder, &["talks"]);
     follow.until_runs(1);
-    assert!(
-        founder.try_json(&["restart", "talks"]).failure(1, "refused").contains("update the board")
-    );
+    founder.try_json(&["restart", "talks"]).fails_with(1, "refused", "update the board");
     assert_eq!(states(&founder, "talks"), ["running"]);
     founder.json(&["stop", "talks"]);
     follow.wait_exit();

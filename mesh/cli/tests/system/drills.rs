@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, board_number, skip, temp_dir, until};
 
 use crate::harness::boards::founder_and_guest;
-use crate::harness::program::{HEDGEROW, file};
+use crate::harness::program::{FailsWith as _, HEDGEROW, file};
 use crate::health::service;
 use crate::update::{RELEASE_0_3_1, released};
 
@@ -52,8 +52,7 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
         service(active)["why"].as_str().unwrap().contains("in a drill: it ended with exit code 7")
     });
     until("it is unprotected", || [active, standby].iter().all(|it| service(it)["ready"] == false));
-    let refused = founder.try_json(&["failover", "picky"]).failure(1, "not-carried-out");
-    assert!(refused.contains("`--drill off`"), "{refused}");
+    founder.try_json(&["failover", "picky"]).fails_with(1, "not-carried-out", "`--drill off`");
     assert_eq!(service(active)["starts"], 1, "the service itself runs on");
 
     fs::remove_file(active.home.join("services/picky/state/bad")).unwrap();

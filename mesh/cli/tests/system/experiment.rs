@@ -9,7 +9,7 @@ use hedgerow_testkit::{Board, children, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::loopback::{FIRST, add_board, up};
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 use crate::harness::results::{Row, rows};
 
 /// A web server that logs each request path to the file `NOTES`. `/held` is answered only when the file `NOTES.go`
@@ -77,8 +77,7 @@ fn a_wrong_script_runs_nothing(lab: &Lab) {
     ] {
         let script = lab.write("wrong", &format!("scale web 2\nclients a web on pi-1\n{line}\n"));
         let outcome = lab.0[0].try_json(&["experiment", &script, "--to", &lab.path("none")]);
-        let message = outcome.failure(exit, code);
-        assert!(message.contains("wrong:3: "), "{message}");
+        outcome.fails_with(exit, code, "wrong:3: ");
     }
     assert_eq!(lab.0[0].ps().as_array().unwrap().len(), 1);
     assert!(!Path::new(&lab.path("none")).exists());

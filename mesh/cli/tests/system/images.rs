@@ -18,7 +18,7 @@ use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
 };
-use crate::harness::program::{HEDGEROW, write_script};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_contains, write_script};
 use crate::harness::site::Site;
 use crate::health::service;
 
@@ -127,8 +127,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
 
     let mut missing = command(&image.replace("hello", "other"));
     missing.args(["-o", "json"]);
-    let message = finish_within(missing, "", hedgerow_testkit::TIMEOUT).failure(1, "image");
-    assert!(message.contains("has no image"), "{message}");
+    finish_within(missing, "", hedgerow_testkit::TIMEOUT).fails_with(1, "image", "has no image");
 }
 
 const BUILT: &str = r#"
@@ -174,10 +173,7 @@ fn docker_builds_the_project_of_the_current_folder() {
     let mut without = command(&[]);
     without.env("PATH", &folder);
     let message = finish(without).failure(1, "image");
-    assert!(
-        message.contains("compose.yaml:8:7: docker or podman must build hello-web"),
-        "{message}"
-    );
+    assert_contains(&message, &["compose.yaml:8:7: docker or podman must build hello-web"]);
 
     let mut images = Vec::new();
     for (args, logged) in [(&[][..], "hello one"), (&["."], ""), (&["--build"], "hello two")] {
@@ -195,8 +191,7 @@ fn docker_builds_the_project_of_the_current_folder() {
     fs::copy(BUSYBOX, folder.join("app/busybox")).unwrap();
 
     let broken = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]);
-    let message = finish(broken).failure(1, "image");
-    assert!(message.contains("failed to reach build target missing"), "{message}");
+    finish(broken).fails_with(1, "image", "failed to reach build target missing");
     boards[0].json(&["rm", "hello"]);
 
     let ran = finish(command(&["-f", "compose.yaml", "-f", "all.yaml", "--build"])).json();

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use hedgerow_testkit::{Board, TempDir, temp_dir, until};
 
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
-use crate::harness::program::{HEDGEROW, file};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_contains, file};
 
 /// A job that records each run in the test's folder and in its state folder. A run hangs while the file `hang` exists.
 const TICK: &str = r#"
@@ -117,10 +117,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     assert_eq!(outside.runs(), ["1", "2"]);
     for args in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
         let message = board.text(&[&["-o", "json"], &args[..]].concat()).failure(1, "not-running");
-        assert!(
-            message.contains("between two runs") && message.contains("export once"),
-            "{message}"
-        );
+        assert_contains(&message, &["between two runs", "export once"]);
     }
     let hourly = outside.file(&board, &TICK.replace("* * * * * *", "0 3 * * * *"));
     let job = &board.json(&["run", "--dry-run", &hourly])["job"];
@@ -140,8 +137,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
 
     outside.set("hang", true);
     let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");
-    let message = board.try_json(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
-    assert!(message.contains("timed out"), "{message}");
+    board.try_json(&["run", &outside.file(&board, &slow)]).fails_with(1, "job-failed", "timed out");
 }
 
 /// A service that has a volume with one file.

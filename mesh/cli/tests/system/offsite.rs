@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::backup::UserFiles;
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::offsite::{Protocol, SECRET, Server};
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 
 struct Site {
     board: Board,
@@ -99,7 +99,7 @@ fn backups_on_s3_survive_faults_or_name_them() {
     );
     let refused = site.ask_with("backup FAR", "wrong").failure(1, "backup-folder");
     assert!(refused.contains("Check AWS_ACCESS_KEY_ID") && !refused.contains("X-Amz"), "{refused}");
-    assert!(site.ask_with("backup FAR", "").failure(2, "usage").contains("set the variables"));
+    site.ask_with("backup FAR", "").fails_with(2, "usage", "set the variables");
     let other = site.server.target("a").replace("bucket", "other");
     assert!(site.ask(&format!("backup {other}")).err.contains("Create the bucket"));
 }
@@ -122,8 +122,7 @@ fn a_full_bucket_is_pruned() {
 #[test]
 fn s3_over_tls_needs_a_trusted_certificate() {
     let Some(site) = Site::new(Protocol::S3OverTls) else { return };
-    let refused = site.ask("backup FAR").failure(1, "backup-folder");
-    assert!(refused.contains("certificate is not trusted"), "{refused}");
+    site.ask("backup FAR").fails_with(1, "backup-folder", "certificate is not trusted");
     let dir = site.server.dir.path();
     fs::copy(dir.join("cert"), dir.join("trusted")).unwrap();
     site.ask("backup FAR").json();
@@ -138,9 +137,9 @@ fn backups_by_sftp_survive_faults_or_name_them() {
     let keys = site.server.dir.path();
     let other = fs::read_to_string(keys.join("other.pub")).unwrap();
     fs::write(keys.join("authorized_keys"), &other).unwrap();
-    assert!(site.ask("backup FAR").failure(1, "backup-folder").contains("Permission denied"));
+    site.ask("backup FAR").fails_with(1, "backup-folder", "Permission denied");
     fs::write(keys.join("known_hosts"), format!("[127.0.0.1]:9000 {other}")).unwrap();
-    assert!(site.ask("backup FAR").failure(1, "backup-folder").contains("host key has changed"));
+    site.ask("backup FAR").fails_with(1, "backup-folder", "host key has changed");
 }
 
 #[test]

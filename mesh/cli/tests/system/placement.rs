@@ -5,7 +5,9 @@ use std::fs;
 use hedgerow_testkit::{Board, Outcome, until};
 use serde_json::{Value, json};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen, file};
+use crate::harness::program::{
+    FailsWith as _, HEDGEROW, assert_contains, assert_fits_screen, file,
+};
 
 /// Starts the next board of a mesh, with these settings.
 fn add_board(boards: &mut Vec<Board>, settings: &str) {
@@ -78,8 +80,7 @@ fn refusals_change_nothing(founder: &Board) {
     let before = state();
     let full = run(founder, "big", "reserve = { memory = '3 GiB' }").failure(1, "no-room");
     assert!(full.contains("it needs 3072 MiB"), "{full}");
-    let many = founder.try_json(&["scale", "web", "64"]).failure(1, "no-room");
-    assert!(many.contains("of its 64 instances fit"), "{many}");
+    founder.try_json(&["scale", "web", "64"]).fails_with(1, "no-room", "of its 64 instances fit");
     for count in ["0", "65"] {
         let range = founder.try_json(&["scale", "web", count]).failure(2, "usage");
         assert!(range.contains(&format!("1 to 64 instances, not {count}")), "{range}");
@@ -111,10 +112,7 @@ fn updates(founder: &Board) {
     let before = founder.ps();
     let bad = format!("name = 'web'\ncommand = ['false']\nreplicas = 2\n{RESERVE}");
     let halted = founder.try_json(&["run", &file(founder, &bad)]).failure(1, "not-running");
-    assert!(
-        halted.contains("has halted") && halted.contains("web.1 still runs the old"),
-        "{halted}"
-    );
+    assert_contains(&halted, &["has halted", "web.1 still runs the old"]);
     assert_eq!(founder.ps()[1]["spec"], before[1]["spec"]);
     let ran = run(founder, "web", &format!("replicas = 2\nabout = 'new'\n{RESERVE}")).json();
     assert_eq!(column(&ran["instances"], "about"), json!(["new", "new"]));

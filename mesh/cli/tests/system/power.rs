@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hedgerow_testkit::{Board, Lan, TIMEOUT, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
 const SLEEPER: &str = r#"
@@ -108,8 +108,8 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     assert!(pi.text(&["why", "pi-3"]).prose().contains("% CPU"));
     let refusal = pi.try_json(&["power", "pi-1", "sleep"]).failure(1, "still-needed");
     assert!(refusal.contains("only 2 other boards could vote"), "{refusal}");
-    assert!(pi.try_json(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
-    assert!(pi.try_json(&["status", "pi-3"]).failure(1, "unreachable").contains("power pi-3 wake"));
+    pi.try_json(&["power", "pi-3", "cycle"]).fails_with(1, "refused", "it sleeps");
+    pi.try_json(&["status", "pi-3"]).fails_with(1, "unreachable", "power pi-3 wake");
     // Wait longer than the failure detection and `cycle_after` together.
     thread::sleep(Duration::from_secs(8));
     let status = pi.status().unwrap();
@@ -211,10 +211,8 @@ fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one
     let broken = "suspend = 'exit 3'\nsleep_after = 'off'\nwake_on_lan = '02:00:00:00:00:03'";
     let boards = mesh(&lan, &[&cycler, &cycler, "", broken]);
     let pi = &boards[0];
-    assert!(
-        pi.try_json(&["power", "pi-2", "sleep"]).failure(1, "still-needed").contains("`suspend`")
-    );
-    assert!(pi.try_json(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it is up"));
+    pi.try_json(&["power", "pi-2", "sleep"]).fails_with(1, "still-needed", "`suspend`");
+    pi.try_json(&["power", "pi-3", "cycle"]).fails_with(1, "refused", "it is up");
     let message = pi.try_json(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
     assert!(message.contains("the hook `suspend` has ended with exit status: 3"), "{message}");
     until("it is up again", || state(pi, "pi-3") == "up");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hedgerow_testkit::{Board, finish_within, temp_dir, until};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen, file, hedgerow};
+use crate::harness::program::{HEDGEROW, assert_contains, assert_fits_screen, file, hedgerow};
 
 /// A service that exits when the file `broken` exists.
 const SERVICE: &str = r#"name = "web"
@@ -50,9 +50,7 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     founder.crash();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
-    for message in ["web was ordered", "exit code 3", "web was stopped", "guest is up"] {
-        assert!(events.contains(message), "{message}: {events}");
-    }
+    assert_contains(&events, &["web was ordered", "exit code 3", "web was stopped", "guest is up"]);
     assert_eq!(events.matches("(founder) started").count(), 2, "{events}");
     assert!(!events.contains("of the table"), "{events}");
     until("all events are there", || {

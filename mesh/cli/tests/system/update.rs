@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::UnshareFlags;
 
 use crate::harness::boards::{copy_operator, shut_down};
-use crate::harness::program::{HEDGEROW, file};
+use crate::harness::program::{FailsWith as _, HEDGEROW, file};
 use crate::harness::writers::Writers;
 use crate::images::{own_network, save_image_with};
 
@@ -60,8 +60,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     let file = boards[first].home.join("idle.toml");
     fs::write(&file, NEEDS_WIRE_VERSION_2).unwrap();
     let run = ["run", file.to_str().unwrap()];
-    let refused = boards[first].try_json(&run).failure(1, "update-first");
-    assert!(refused.contains("restart `hedgerow up`"), "{refused}");
+    boards[first].try_json(&run).fails_with(1, "update-first", "restart `hedgerow up`");
     restart(&mut boards, first);
     let now = (wait_until_protected(&boards), writers.service_started());
     assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
@@ -262,15 +261,10 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     }
     run("replicas = 1").json();
     for args in [&["scale", "a", "2"][..], &["failover", "a", "--to", "pi-0"], &["rebalance"]] {
-        let refused = new.try_json(args).failure(1, "update-first");
-        assert!(refused.contains("pi-0"), "{refused}");
+        new.try_json(args).fails_with(1, "update-first", "pi-0");
     }
     old.program = current_program().into();
-    assert!(
-        old.try_json(&["scale", "a=2"])
-            .failure(1, "update-first")
-            .contains("restart `hedgerow up`")
-    );
+    old.try_json(&["scale", "a=2"]).fails_with(1, "update-first", "restart `hedgerow up`");
     for name in ["a", "app"] {
         new.json(&["rm", name]);
     }

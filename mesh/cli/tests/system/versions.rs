@@ -9,7 +9,7 @@ use std::thread;
 use hedgerow_testkit::until;
 use serde_json::json;
 
-use crate::harness::program::file;
+use crate::harness::program::{FailsWith as _, file};
 use crate::health::service;
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 
@@ -87,8 +87,7 @@ fn a_running_container_is_stopped_only_for_a_version_that_can_start() {
         ("image: ./app.tar, command: [serve]", &["--update", "move"], "pi-0 cannot start"),
         (&busy, &[], "pi-1 cannot start"),
     ] {
-        let refusal = run(keys, options).failure(1, "not-prepared");
-        assert!(refusal.contains(cause), "{refusal}");
+        run(keys, options).fails_with(1, "not-prepared", cause);
     }
     assert_eq!((&service(active)["starts"], &*log(1)), (&json!(1), "started\n"));
 
@@ -112,8 +111,6 @@ fn a_new_fixed_port_is_refused_only_if_another_program_has_it() {
     run("").json();
     until("it listens", || TcpStream::connect("127.0.0.1:8080").is_ok());
     let _other = TcpListener::bind("127.0.0.1:8081").unwrap();
-    assert!(
-        run("port = [{ name = 'web', port = 8081 }]").failure(1, "not-prepared").contains("8081")
-    );
+    run("port = [{ name = 'web', port = 8081 }]").fails_with(1, "not-prepared", "8081");
     assert_eq!(run("port = [{ name = 'web', port = 8080 }]").json()["starts"], 2);
 }

@@ -13,7 +13,7 @@ use hedgerow_testkit::{Board, get};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 
 /// More than the number of unauthenticated connections that a board keeps open.
 const STRANGERS: usize = 40;
@@ -116,8 +116,7 @@ async fn a_client_names_no_path_and_takes_no_board_of_another_mesh() {
     let mut known: Value = serde_json::from_slice(&fs::read(&list).unwrap()).unwrap();
     known["root"] = founder.id();
     fs::write(&list, known.to_string()).unwrap();
-    let refused = client.try_json(&["ps"]).failure(3, "no-gateway");
-    assert!(refused.contains("not a board of this mesh"), "{refused}");
+    client.try_json(&["ps"]).fails_with(3, "no-gateway", "not a board of this mesh");
 }
 
 #[test]

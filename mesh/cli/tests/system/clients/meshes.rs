@@ -4,7 +4,7 @@ use std::fs;
 
 use hedgerow_testkit::{Board, finish};
 
-use crate::harness::program::{HEDGEROW, assert_fits_screen};
+use crate::harness::program::{FailsWith as _, HEDGEROW, assert_fits_screen};
 use crate::update::{RELEASE_0_3, released};
 
 #[test]
@@ -50,8 +50,7 @@ fn a_client_skips_a_board_of_0_3() {
     old.program = program;
     old.json(&["init", "home"]);
     old.up("old");
-    let refused = old.client().try_json(&["ps"]).failure(3, "no-gateway");
-    assert!(refused.contains("serves no clients"), "{refused}");
+    old.client().try_json(&["ps"]).fails_with(3, "no-gateway", "serves no clients");
     let _new = Board::joined(&old, "new");
     let client = old.client();
     assert_eq!(client.json(&["status"])["name"], "new");

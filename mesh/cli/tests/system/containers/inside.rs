@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use hedgerow_testkit::{Board, Outcome, finish, skip, until};
 
 use super::shells::Shells;
+use crate::harness::program::FailsWith as _;
 
 /// Prints the user, folder, privileges, control groups and namespaces of a process.
 const FACTS: &str = "id; pwd; echo $WORD; grep -E '^(Cap|Seccomp:|NoNew|Umask)' /proc/self/status; \
@@ -49,9 +50,7 @@ fn programs_run_in_a_container_and_files_are_copied() {
     assert_eq!(fs::read(volume.join("later")).unwrap(), fs::read(local).unwrap());
     board.try_json(&["cp", local, "shop/app:/data"]).failure(1, "read-only");
     board.try_json(&["cp", local, "shop/db:/data/../beside"]).failure(1, "not-running");
-    assert!(
-        board.try_json(&["cp", "shop/db:/www", local]).failure(1, "not-running").contains("/data")
-    );
+    board.try_json(&["cp", "shop/db:/www", local]).fails_with(1, "not-running", "/data");
     shells.try_run("shop", &containers, &[]).json();
     assert_eq!(shells.inside("db", "ls /data/later"), "/data/later\n");
 }

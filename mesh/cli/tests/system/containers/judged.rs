@@ -6,6 +6,7 @@ use std::thread;
 use hedgerow_testkit::{until, until_some};
 
 use crate::harness::containers::{Home, PHONE};
+use crate::harness::program::FailsWith as _;
 
 const TRIAL: &[&str] = &["--update", "move"];
 
@@ -47,8 +48,7 @@ fn a_trial_needs_a_sign_from_each_container_and_all_its_volumes() {
         (file("one", serve, server), "container side has crashed (exit code 0,"),
         (file("moved", "exec httpd -f", ""), "no longer uses the VOLUME /data"),
     ] {
-        let message = home.try_run("compose.yaml", &text, TRIAL).failure(1, "reverted");
-        assert!(message.contains(cause), "{message}");
+        home.try_run("compose.yaml", &text, TRIAL).fails_with(1, "reverted", cause);
         until("the old version has its data", || home.page(0, "db") == "intact\n");
     }
     // This container ends if it starts before `web` is up, and never passes the check of its image.

@@ -7,6 +7,7 @@ use hedgerow_testkit::finish;
 use serde_json::{Value, json};
 
 use super::shells::Shells;
+use crate::harness::program::assert_contains;
 
 #[test]
 fn paths_are_decided_with_one_question_and_stay_so() {
@@ -33,10 +34,10 @@ fn paths_are_decided_with_one_question_and_stay_so() {
     let asked = finish(terminal, "2\n");
     let output = asked.out.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_eq!((asked.code, output.matches("Which are copied?").count()), (Some(0), 1), "{output}");
-    for decision in ["srv/new is state", "srv/photos is state", "srv/movies belongs to each board"]
-    {
-        assert!(output.contains(decision), "{output}");
-    }
+    assert_contains(
+        &output,
+        &["srv/new is state", "srv/photos is state", "srv/movies belongs to each board"],
+    );
     let write = "cat /old/file; for it in /new /a /b; do echo kept > $it/file; done";
     assert_eq!(shells.inside("one", write), "imported\n");
     assert!(shells.path("srv/movies/file").exists() && !shells.path("srv/photos").exists());

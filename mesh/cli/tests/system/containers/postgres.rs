@@ -5,6 +5,7 @@ use std::fs;
 use hedgerow_testkit::until;
 
 use super::shells::Shells;
+use crate::harness::program::FailsWith as _;
 
 const APP: [(&str, &str, &str); 1] = [("app", "'./pg:/pg'", "")];
 const FILES: [&str; 5] =
@@ -42,7 +43,7 @@ fn a_database_of_postgres_is_restored_and_copied_as_a_whole_or_not_at_all() {
     assert_eq!(cp(".", "shop:/pg/spare").code, Some(0));
     assert!(cp("base/1/100", "shop:/pg/base/1").err.contains("PostgreSQL"));
     assert_eq!(database(), "livealiveaaliveold\n");
-    assert!(restore("/pg/base").failure(1, "failed").contains("PostgreSQL"));
+    restore("/pg/base").fails_with(1, "failed", "PostgreSQL");
     assert_eq!(database(), "livealiveaalive\n");
 
     // Each of these files has a header and one block, so the archive ends between two entries, before `pg_wal/01`.
@@ -64,9 +65,7 @@ fn a_database_of_postgres_is_restored_and_copied_as_a_whole_or_not_at_all() {
 
     work();
     write("b");
-    assert!(
-        shells.try_run("shop", &APP, &["--set-aside"]).failure(1, "leaves-data").contains("cp -a")
-    );
+    shells.try_run("shop", &APP, &["--set-aside"]).fails_with(1, "leaves-data", "cp -a");
     inside("busybox chown 70 .");
     assert_eq!(cp(".", "shop:/pg").code, Some(0));
     assert_eq!(database(), "bbbb\n");

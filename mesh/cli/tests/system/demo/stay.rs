@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
 use crate::harness::demo::{demo, leftovers};
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{FailsWith as _, HEDGEROW};
 
 const STAY: [&str; 5] = ["--stay", "--nodes", "3", "--preset", "wan"];
 
@@ -40,8 +40,7 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         kv.unwrap()["active"].as_str().unwrap().to_owned()
     };
 
-    let message = ask(&dir, &["unplug", "stable"]).failure(4, "not-found");
-    assert!(message.contains("barn, shed, attic"), "{message}");
+    ask(&dir, &["unplug", "stable"]).fails_with(4, "not-found", "barn, shed, attic");
     ask(&dir, &STAY).failure(1, "demo-runs");
 
     // Unplug the board with the data, then the first board (the target of the ports), then the board through which the
@@ -98,7 +97,7 @@ fn a_killed_demo_leaves_nothing_and_a_start_removes_what_a_crash_has_left() {
 #[test]
 fn no_demo_a_taken_port_and_a_foreign_folder_are_reported() {
     let dir = temp_dir();
-    assert!(ask(&dir, &["unplug", "barn"]).failure(3, "no-demo").contains("--stay"));
+    ask(&dir, &["unplug", "barn"]).fails_with(3, "no-demo", "--stay");
     ask(&dir, &["--stay", "plug", "barn"]).failure(2, "usage");
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -5,6 +5,7 @@ use std::fs;
 use hedgerow_testkit::{Board, until};
 
 use super::services::stop_all;
+use crate::harness::program::FailsWith as _;
 use crate::harness::publisher::{Publisher, received_bytes};
 use crate::images::{own_network, save_image_with};
 
@@ -86,8 +87,7 @@ fn add_project(publisher: &Publisher, word: &str, more: &str) {
     publisher.write("job/.env", &format!("WORD={word}"));
     publisher.write("job/word", &format!("={word}"));
     save_image_with(publisher.dir.path(), &archive, &script);
-    let alone = publisher.update(&["add", "job/compose.yaml"]).failure(2, "usage");
-    assert!(alone.contains("would lack"), "{alone}");
+    publisher.update(&["add", "job/compose.yaml"]).fails_with(2, "usage", "would lack");
     publisher.update(&["add", "job", "--soak", "0s"]).json();
 }
 
@@ -115,7 +115,7 @@ fn a_compose_project_is_released_with_its_files_and_removed() {
     let file =
         format!("services:\n  app:\n    image: ./job.tar\n{}", everywhere.replace(":ro", ""));
     publisher.write("job/compose.yaml", &file);
-    assert!(publisher.update(&["add", "job"]).failure(2, "usage").contains("would be lost"));
+    publisher.update(&["add", "job"]).fails_with(2, "usage", "would be lost");
     add_project(&publisher, "three", everywhere);
     publisher.push_ok();
     until("both run it", || boards.iter().all(|it| runs(it, "+three=three")));

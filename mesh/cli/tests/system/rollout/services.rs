@@ -5,6 +5,7 @@ use std::{fs, thread};
 
 use hedgerow_testkit::{Board, children, until};
 
+use crate::harness::program::FailsWith as _;
 use crate::harness::publisher::Publisher;
 
 /// The words that the service `job` has logged on this board, one at each start.
@@ -32,8 +33,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     let path = publisher.write("job.toml", &file("one", ""));
     let run = ["run", path.to_str().unwrap()];
     for option in [["--drill", "1h"], ["--keep", "disk"], ["--update", "move"]] {
-        let message = publisher.board.try_json(&[run, option].concat()).failure(2, "usage");
-        assert!(message.contains(option[0]), "{message}");
+        publisher.board.try_json(&[run, option].concat()).fails_with(2, "usage", option[0]);
     }
     assert_eq!(publisher.board.json(&run)["active"], "everywhere");
     let late = publisher.guest("late");

@@ -5,6 +5,7 @@ use std::fs;
 use hedgerow_testkit::{Outcome, until};
 
 use super::{Site, content, listed, set_aside};
+use crate::harness::program::{FailsWith as _, assert_contains};
 
 const ALL: &str = "./app/data:/data, ./app:/etc/app:ro, ./conf:/conf, ./pages:/pages:ro, db:/db";
 
@@ -69,12 +70,9 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     write("pages/logo", "newer\0");
     let before = site.service();
     let message = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
-    for part in ["`db`", "`pages`", "--set-aside"] {
-        assert!(message.contains(part), "{message}");
-    }
+    assert_contains(&message, &["`db`", "`pages`", "--set-aside"]);
     write("conf/a.conf", "changed\n");
-    let message = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
-    assert!(message.contains("conf/a.conf"), "{message}");
+    run(&site, "shop", &fewer, &[]).fails_with(1, "leaves-data", "conf/a.conf");
     let message = run(&site, "store", ALL, &[]).failure(1, "leaves-data");
     assert!(message.contains("name: shop") && message.contains("`app-data`"), "{message}");
     let now = site.service();

@@ -10,6 +10,7 @@ use hedgerow_testkit::{
 };
 
 use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with, up};
+use crate::harness::program::FailsWith as _;
 
 const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy/start-postgres");
 /// The container runs the PostgreSQL programs of this computer.
@@ -61,8 +62,7 @@ fn postgres_runs_on_with_the_volume_out_of_an_exported_state() {
     board.json(&["export", "old", folder.join("old.tar").to_str().unwrap()]);
     board.json(&["rm", "old"]);
 
-    let message = run("new", &["--import", "data=old.tar:db"]).failure(1, "image");
-    assert!(message.contains("Its folders: data"), "{message}");
+    run("new", &["--import", "data=old.tar:db"]).fails_with(1, "image", "Its folders: data");
     run("new", &["--import", "data=old.tar"]).json();
     assert_eq!(sql("SELECT word FROM words"), "blackthorn\n");
     assert!(board.text(&["logs", "new"]).out.contains("regular file"));
@@ -172,14 +172,12 @@ fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
     // A second instance could never start without these files.
     let mut second = command(&boards[0], &LIBRARY.replace("{ drill:", "{ shards: 2, drill:"));
     second.args(["--import", "albums=albums.tgz"]);
-    let message = finish_within(second, "", 3 * TIMEOUT).failure(1, "too-large");
-    assert!(message.contains("only one instance"), "{message}");
+    finish_within(second, "", 3 * TIMEOUT).fails_with(1, "too-large", "only one instance");
 
     // A service that exists gets a new volume only as an archive.
     fs::File::create(folder.join("film")).unwrap().set_len(17_000_000_000).unwrap();
     let mut refused = command(&boards[0], &LIBRARY.replace("./small:", "./film:/film, ./small:"));
     refused.args(["--import", "albums=albums.tgz"]);
-    let message = finish_within(refused, "", 3 * TIMEOUT).failure(1, "too-large");
-    assert!(message.contains("cp -a"), "{message}");
+    finish_within(refused, "", 3 * TIMEOUT).fails_with(1, "too-large", "cp -a");
     boards[0].json(&["rm", "library"]);
 }
