@@ -2,7 +2,6 @@
 
 pub(crate) mod child;
 pub(crate) mod client;
-pub(crate) mod clock;
 pub(crate) mod context;
 pub(crate) mod exit;
 pub(crate) mod folder;

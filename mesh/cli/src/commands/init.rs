@@ -8,8 +8,8 @@ use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::MeshId;
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
+use hedgerow_sys::clock::unix_now;
 
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::{PresetName, ShortName};
@@ -58,7 +58,7 @@ pub(crate) fn create_mesh(home: &Home, name: &ShortName, preset: PresetName) -> 
     let request = TicketRequest {
         mesh_name: name.to_name(),
         role: Role::Operator,
-        issued: now(),
+        issued: unix_now(),
         expires: 0,
         bootstrap: List::new(),
     };

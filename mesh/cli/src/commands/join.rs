@@ -10,8 +10,8 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use hedgerow::net::Home;
 use hedgerow_core::trust::ticket::{Role, TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
+use hedgerow_sys::clock::unix_now;
 
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::folder;
@@ -63,7 +63,7 @@ pub(crate) fn join(
         node,
         home: context.home.display().to_string(),
         root_key: None,
-        warnings: warnings(&body, now()),
+        warnings: warnings(&body, unix_now()),
     };
     context.show(&prepared, |prepared| {
         let mut lines = vec![format!(

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use hedgerow::net::write_durably;
+use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome, fault};
 use crate::base::folder;
@@ -80,7 +80,7 @@ fn new(context: &Context, store: &Store, args: NewArgs) -> Outcome {
         let message = format!("a token has this name: choose another one, or run `{remove}`");
         return Err(Failure::new(Exit::Failed, "name-taken", message));
     }
-    let (token, created) = (new_token(), now());
+    let (token, created) = (new_token(), unix_now());
     let expires = match args.valid_for {
         Lifetime::Seconds(seconds) => Some(created.saturating_add(seconds)),
         Lifetime::Never => None,

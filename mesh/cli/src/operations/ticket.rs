@@ -6,10 +6,10 @@ pub(crate) mod revoke;
 
 use hedgerow::net::{Home, HomeError, KeyFile};
 use hedgerow_core::base::id::Keypair;
+use hedgerow_sys::clock::unix_now;
 
 pub(crate) use self::issue::issue;
 pub(crate) use self::revoke::revoke;
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::ListedTicket;
@@ -32,7 +32,7 @@ pub(crate) async fn listed(context: &Context) -> Outcome<Vec<ListedTicket>> {
     if unreadable > 0 {
         context.note(&format!("{unreadable} lines of tickets.log are unreadable."));
     }
-    let now = now();
+    let now = unix_now();
     Ok(entries
         .into_iter()
         .map(|entry| {

@@ -6,10 +6,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE32_DNSSEC;
+use hedgerow_sys::clock::unix_now;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::now;
 use crate::base::exit::{Outcome, fault};
 
 /// The folder of tokens and certificate in the data folder. Its name begins with [`hedgerow_sys::files::RESERVED`].
@@ -110,7 +110,7 @@ impl Entry {
     }
 
     pub(crate) fn is_valid(&self) -> bool {
-        self.expires.is_none_or(|end| now() < end)
+        self.expires.is_none_or(|end| unix_now() < end)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use hedgerow::control::schema::{FsyncState, InstanceView, MoveView, ServiceState};
 use hedgerow_core::service::drill::Drill;
+use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::now;
 use crate::base::text;
 
 /// `hedgerow failover`.
@@ -135,7 +135,7 @@ fn drill(drill: &Drill) -> String {
         false if drill.fault.is_empty() => "passed",
         false => "inconclusive",
     };
-    let ago = text::ago(now().saturating_sub(drill.at).max(1).saturating_mul(1000));
+    let ago = text::ago(unix_now().saturating_sub(drill.at).max(1).saturating_mul(1000));
     format!(", drill {result} {ago} ago in {}", text::age(drill.took_ms.into()))
 }
 

@@ -7,10 +7,10 @@ use hedgerow::control::schema::Version;
 use hedgerow::net::Home;
 use hedgerow::net::faults::{self, as_root};
 use hedgerow_core::words::shell::quoted;
+use hedgerow_sys::clock::unix_now;
 use rustix::process::geteuid;
 
 use super::{Board, Finding};
-use crate::base::clock::now;
 use crate::base::context::SYSTEM_HOME;
 use crate::base::{folder, settings, text};
 
@@ -70,7 +70,7 @@ fn owner(path: &Path) -> Option<u32> {
 
 /// Whether the clock can be right.
 pub(super) fn clock(_: &Board) -> Vec<Finding> {
-    let now = now();
+    let now = unix_now();
     let right = || Finding::ok(format!("it is {} UTC", text::date(now)));
     vec![faults::clock(now).map_or_else(right, Finding::fault)]
 }

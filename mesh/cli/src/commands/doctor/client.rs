@@ -1,9 +1,9 @@
 //! The checks of a client: its keys, and its connection to the mesh.
 
 use hedgerow::client::{Gateway, Profile, RootKey};
+use hedgerow_sys::clock::unix_now;
 
 use super::{Finding, Line};
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::text;
@@ -25,7 +25,7 @@ pub(super) async fn run_checks(context: &Context, gateway: &Gateway) -> Outcome<
 fn operator(context: &Context, profile: &Profile) -> Finding {
     let found = match profile.operator().map(|it| (it.key.public(), it.credential.expires())) {
         Ok((key, 0)) => return Finding::ok(format!("the key {key} does not expire")),
-        Ok((key, at)) if now() < at => {
+        Ok((key, at)) if unix_now() < at => {
             Finding::weak(format!("the ticket of the key {key} expires on {} UTC", text::date(at)))
         }
         Ok((_, at)) => {

@@ -1,9 +1,9 @@
 //! `hedgerow clusters`.
 
 use hedgerow::federation::Cluster;
+use hedgerow_sys::clock::unix_now;
 use hedgerow_updates::federation::ClusterRollout;
 
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::text::{self, Table};
@@ -46,7 +46,7 @@ fn state(cluster: &Cluster) -> String {
     let problems = cluster.summary.problems.iter().map(|it| format!("{}: {}", it.subject, it.code));
     match (cluster.last_heard, problems.collect::<Vec<_>>().join(", ")) {
         (Some(at), _) => {
-            let ms = now().saturating_sub(at).max(1).saturating_mul(1000);
+            let ms = unix_now().saturating_sub(at).max(1).saturating_mul(1000);
             format!("no answer; last heard {} ago", text::ago(ms))
         }
         (None, problems) if problems.is_empty() => "ok".to_owned(),

@@ -13,6 +13,7 @@ use hedgerow::federation::{FAULT, FOLDER};
 use hedgerow::net::{Home, outlives_power_cut, write_durably};
 use hedgerow_core::base::id::MeshId;
 use hedgerow_core::trust::ticket::{Role, Ticket};
+use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
@@ -22,7 +23,7 @@ use crate::base::exit::{Exit, Failure, Outcome, fault};
 use crate::base::names::{PresetName, ShortName};
 use crate::base::output::Done;
 use crate::base::settings::{self, announce};
-use crate::base::{clock, folder, meshes, text};
+use crate::base::{folder, meshes, text};
 use crate::commands::{self, init};
 use crate::operations::clusters::{self, required};
 use crate::operations::join;
@@ -81,7 +82,7 @@ pub(super) async fn join(context: &Context, ticket_arg: &str, addresses: &Addres
     let folder = context.meshes.base.join(FOLDER);
     check_ticket(context, &ticket, false)?;
     let expires = ticket.body().expires;
-    if (1..=clock::now()).contains(&expires) {
+    if (1..=unix_now()).contains(&expires) {
         let message = format!(
             "by the clock of this board, the ticket expired on {} UTC: make a new one with `hedgerow federation ticket`",
             text::date(expires)

@@ -2,8 +2,8 @@
 
 use hedgerow::control::schema::NodeView;
 use hedgerow::net::Home;
+use hedgerow_sys::clock::unix_now;
 
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -36,7 +36,7 @@ pub(crate) fn join(
         node: home.node_id()?,
         home: context.home.display().to_string(),
         root_key: None,
-        warnings: super::warnings(&body, now()),
+        warnings: super::warnings(&body, unix_now()),
     };
     context.show(&prepared, |prepared| {
         let done = format!(

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Component, Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
+use hedgerow_sys::clock::unix_now;
 use hedgerow_tuf::author::{AuthorError, Repository, Waiting};
 use hedgerow_tuf::{Files, Target, date};
 use hedgerow_updates::federation::CANARIES_KEY;
@@ -261,7 +261,7 @@ impl From<AuthorError> for Failure {
 /// The current time, but not earlier than the build time, as on boards. Otherwise a new signature could be expired at
 /// once.
 fn now() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs()).max(hedgerow_tuf::BUILD_TIME)
+    unix_now().max(hedgerow_tuf::BUILD_TIME)
 }
 
 const FIRST_ROOT: &str = "1.root.json";

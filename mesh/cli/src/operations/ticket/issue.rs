@@ -7,9 +7,9 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::trust::effective_time::BUILD_UNIX;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::ticket::{BOOTSTRAP_NODES_MAX, Bootstrap, Role, Ticket, TicketRequest};
+use hedgerow_sys::clock::unix_now;
 
 use super::{log, root_key, same_mesh};
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::Lifetime;
@@ -35,7 +35,7 @@ pub(crate) async fn issue(
     let root = root_key(context)?;
     let status: Status = context.client().get("/v1/status").await?;
     same_mesh(&root, &status)?;
-    let issued = now();
+    let issued = unix_now();
     refuse_if_already_expired(issued, lifetime)?;
     let request = TicketRequest {
         mesh_name: Name::capped(&status.mesh_name),

@@ -8,9 +8,9 @@ use hedgerow_core::base::codec;
 use hedgerow_core::base::id::{Digest16, NodeId, PublicKey};
 use hedgerow_core::base::signed::Signed;
 use hedgerow_core::trust::ticket::{Revocation, Revoked, Ticket};
+use hedgerow_sys::clock::unix_now;
 
 use super::{log, root_key, same_mesh};
-use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::{Done, OrderResult};
@@ -58,7 +58,7 @@ pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Order
                        it out of the mesh, or revoke it on another board with the root key";
         return Err(Failure::new(Exit::Failed, "revokes-itself", message));
     }
-    let revocation = Revocation { mesh: status.mesh, target, at: now() };
+    let revocation = Revocation { mesh: status.mesh, target, at: unix_now() };
     let signed: Result<Signed<Revocation>, _> = Signed::seal(&revocation, &root);
     let body = signed
         .and_then(|signed| codec::encode(&signed))
