@@ -27,6 +27,11 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, code, message)
     }
 
+    /// The caller is a service, and services may not make this request.
+    pub(super) fn not_for_services(message: &str) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "not-for-services", message)
+    }
+
     /// The node sent an answer of another kind, which is a bug.
     pub(super) fn bug() -> Self {
         AskError::bug().into()

@@ -109,6 +109,13 @@ struct Board {
     followers: Arc<Semaphore>,
 }
 
+impl Board {
+    /// Fails with this message if the caller is a service.
+    fn refuse_services(&self, message: &str) -> Result<(), Problem> {
+        if self.for_services { Err(Problem::not_for_services(message)) } else { Ok(()) }
+    }
+}
+
 /// The routes for `node`, for services or for all other clients. Streams end when `stopped` is true.
 pub(super) fn router(
     node: NodeClient,
@@ -187,10 +194,7 @@ async fn details(
     State(board): State<Board>,
     Query(OfService { service, first }): Query<OfService>,
 ) -> Result<Response, Problem> {
-    if board.for_services {
-        let message = "a service may not list the containers of others";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
+    board.refuse_services("a service may not list the containers of others")?;
     if first {
         return answer(&board.node.first_details(service.as_deref()).await?);
     }
@@ -268,7 +272,7 @@ async fn version() -> Result<Response, Problem> {
 }
 
 async fn rollouts(State(board): State<Board>) -> Result<Response, Problem> {
-    ask_updater(&board, updates::Request::Status).await
+    ask_updater(&board.node, updates::Request::Status).await
 }
 
 async fn update(
@@ -279,27 +283,25 @@ async fn update(
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     if board.for_services && matches!(request, updates::Request::Import { .. }) {
         let message = "a service may not make its board read files: run the command yourself";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+        return Err(Problem::not_for_services(message));
     }
-    ask_updater(&board, request).await
+    ask_updater(&board.node, request).await
 }
 
 async fn data(
     State(board): State<Board>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
-    if board.for_services {
-        let message = "a service may not list or remove data: run `hedgerow prune` yourself";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
+    let message = "a service may not list or remove data: run `hedgerow prune` yourself";
+    board.refuse_services(message)?;
     let task = serde_json::from_slice(&body_bytes(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     let json = board.node.data(task).await.map_err(crate::agent::AskError::from)?;
     answer(&serde_json::from_slice::<Value>(&json).map_err(|_| Problem::bug())?)
 }
 
-async fn ask_updater(board: &Board, request: updates::Request) -> Result<Response, Problem> {
-    let status = board.node.updates().ask(request).await;
+async fn ask_updater(node: &NodeClient, request: updates::Request) -> Result<Response, Problem> {
+    let status = node.updates().ask(request).await;
     answer(&status.map_err(|why| Problem::new(StatusCode::CONFLICT, "update", why))?)
 }
 
@@ -313,10 +315,8 @@ async fn leave(
     State(board): State<Board>,
     Query(Force { force }): Query<Force>,
 ) -> Result<Response, Problem> {
-    if board.for_services {
-        let message = "a service may not make its board leave: run `hedgerow leave` yourself";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
+    let message = "a service may not make its board leave: run `hedgerow leave` yourself";
+    board.refuse_services(message)?;
     if force {
         // It does not matter if a service has no standby: the operator wants to leave by force.
         board.node.hand_over(HAND_OVER_MAX).await;
@@ -333,7 +333,7 @@ async fn remote(
         && super::remote::reader_job(&board.node, request.headers()).await.is_none()
     {
         let message = "a service may not give commands to boards";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+        return Err(Problem::not_for_services(message));
     }
     super::remote::upgrade(&board.node, &node, request).await
 }

@@ -27,7 +27,7 @@ pub(super) async fn test(
 }
 
 pub(super) fn not_for_services() -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, "not-for-services", "a service has no access to alerts")
+    Problem::not_for_services("a service has no access to alerts")
 }
 
 async fn call(board: &Board, test: bool, all: bool) -> Result<Response, Problem> {

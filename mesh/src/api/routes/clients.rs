@@ -36,8 +36,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::{
-    DATA, FILES, IMAGE, LEAVE, NodeClient, Problem, UPDATE_BYTES_MAX, UPDATES, answer, body_bytes,
-    service_name,
+    DATA, FILES, IMAGE, LEAVE, NodeClient, Problem, UPDATE_BYTES_MAX, UPDATES, answer, ask_updater,
+    body_bytes, service_name,
 };
 use crate::api::schema::{DerivedKey, Imported};
 use crate::board::home::{Home, KeyFile};
@@ -89,7 +89,7 @@ fn not_for_clients() -> Problem {
 }
 
 async fn rollouts(State(gateway): State<Gateway>) -> Result<Response, Problem> {
-    gateway.ask_updater(Request::Status).await
+    ask_updater(&gateway.node, Request::Status).await
 }
 
 async fn update(
@@ -98,7 +98,7 @@ async fn update(
 ) -> Result<Response, Problem> {
     match serde_json::from_slice(&body_bytes(body, UPDATE_BYTES_MAX)?).map_err(bad_body)? {
         Request::Import { .. } => Err(not_for_clients()),
-        request => gateway.ask_updater(request).await,
+        request => ask_updater(&gateway.node, request).await,
     }
 }
 
@@ -133,7 +133,7 @@ async fn upload_update(State(gateway): State<Gateway>, body: Body) -> Result<Res
         }
     }
     // The updater opens the path later, so the file must stay open even if the client goes away.
-    let task = spawn(async move { (gateway.ask_updater(request).await, upload).0 });
+    let task = spawn(async move { (ask_updater(&gateway.node, request).await, upload).0 });
     task.await.map_err(|_| Problem::bug())?
 }
 
@@ -150,11 +150,6 @@ async fn secrets_key(
 }
 
 impl Gateway {
-    async fn ask_updater(&self, request: Request) -> Result<Response, Problem> {
-        let status = self.node.updates().ask(request).await;
-        answer(&status.map_err(|why| Problem::new(StatusCode::CONFLICT, "update", why))?)
-    }
-
     async fn receive(&self, body: Body) -> Result<Upload, Problem> {
         let bytes = body.size_hint().exact().filter(|it| *it <= UPLOAD_BYTES_MAX);
         let bytes = bytes.ok_or_else(|| {

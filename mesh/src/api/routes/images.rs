@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::StatusCode;
 use axum::response::Response;
 use futures::stream;
 use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
@@ -71,10 +70,7 @@ fn path(board: &Board, body: BodyResult) -> Result<PathBuf, Problem> {
 }
 
 fn refuse_services(board: &Board) -> Result<(), Problem> {
-    if board.for_services {
-        let message =
-            "a service may not make its board read files or images: run `hedgerow run` yourself";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
-    Ok(())
+    board.refuse_services(
+        "a service may not make its board read files or images: run `hedgerow run` yourself",
+    )
 }

@@ -2,7 +2,6 @@
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
 use axum::response::Response;
 use hedgerow_core::service::spec::is_service_name;
 use serde::Deserialize;
@@ -57,9 +56,5 @@ pub(super) async fn history(
 }
 
 fn refuse_services(board: &Board) -> Result<(), Problem> {
-    if board.for_services {
-        let message = "a service may not read the telemetry of boards and other services";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
-    Ok(())
+    board.refuse_services("a service may not read the telemetry of boards and other services")
 }
