@@ -1,11 +1,8 @@
 //! Messages about single results. They are no problems, so no ledger has them, and nothing repeats them.
 
 use hedgerow::net::{AskError, random_seed};
-use hedgerow_sys::tasks::SpawnTask as _;
 
-use super::test_message::DELIVERIES_MAX;
-use super::{Alerts, Delivered, Purpose};
-use crate::daemon::alerts::deliver::deliver;
+use super::{Alerts, Purpose};
 use crate::daemon::alerts::message::{Message, News};
 use crate::daemon::alerts::overview;
 use crate::daemon::alerts::reports::Publication;
@@ -28,15 +25,9 @@ impl Alerts {
     }
 
     pub(super) fn send_news(&mut self, target: String, news: &News) {
-        let notifier =
-            self.notifiers.get(&target).filter(|_| self.deliveries.len() < DELIVERIES_MAX);
-        let Some(notifier) = notifier else { return };
-        let id = data_encoding::HEXLOWER.encode(&random_seed()[..8]);
-        let delivery =
-            deliver(notifier.target.receiver.clone(), Message::news(&self.status, id, news));
-        self.deliveries.spawn_boxed(async move {
-            let failure = delivery.await.err().map(|it| it.to_string());
-            Delivered { target, purpose: Purpose::News, failure }
+        self.send_once(target, Purpose::News, |alerts| {
+            let id = data_encoding::HEXLOWER.encode(&random_seed()[..8]);
+            Message::news(&alerts.status, id, news)
         });
     }
 }

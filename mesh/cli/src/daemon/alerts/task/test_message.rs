@@ -17,7 +17,7 @@ use crate::daemon::alerts::reports::{self, Publication};
 /// The maximum number of calls that wait for test messages. A further call replaces the oldest.
 const PENDING_TESTS_MAX: usize = 8;
 /// With this many deliveries in progress, a board sends no test message and no news.
-pub(super) const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
+const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
 const ANSWER_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(3));
 
 /// A call that waits for the results of its test messages.
@@ -63,15 +63,26 @@ impl Alerts {
     }
 
     pub(super) fn send_test(&mut self, call: u64, target: String) {
-        let notifier =
-            self.notifiers.get(&target).filter(|_| self.deliveries.len() < DELIVERIES_MAX);
-        let Some(notifier) = notifier else { return };
-        let message =
-            Message::test(&self.status, format!("{call:016x}-{}", self.status.node.short()));
-        let delivery = deliver(notifier.target.receiver.clone(), message);
+        self.send_once(target, Purpose::Test { call }, |alerts| {
+            Message::test(&alerts.status, format!("{call:016x}-{}", alerts.status.node.short()))
+        });
+    }
+
+    /// Starts one delivery, which is not repeated. Does nothing if this board does not have the target, or if too many
+    /// deliveries are in progress.
+    pub(super) fn send_once(
+        &mut self,
+        target: String,
+        purpose: Purpose,
+        message: impl FnOnce(&Self) -> Message,
+    ) {
+        let has_room = self.deliveries.len() < DELIVERIES_MAX;
+        let Some(notifier) = self.notifiers.get(&target).filter(|_| has_room) else { return };
+
+        let delivery = deliver(notifier.target.receiver.clone(), message(self));
         self.deliveries.spawn_boxed(async move {
-            let failure = delivery.await.err().map(|it| it.to_string());
-            Delivered { target, purpose: Purpose::Test { call }, failure }
+            let failure = delivery.await.err().map(|error| error.to_string());
+            Delivered { target, purpose, failure }
         });
     }
 
