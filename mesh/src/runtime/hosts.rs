@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
@@ -26,6 +26,7 @@ use hedgerow_core::service::spec::{Commit, OnIsolation, Replicate, Restart, Serv
 use hedgerow_core::trust::record::Name;
 
 pub(crate) use self::live::{End, Live, Start};
+use super::workers::locked;
 use crate::board::home::HOSTED;
 use crate::hosted::{Checkpoint, Fault, Hosted, Restored, StateError};
 
@@ -305,7 +306,3 @@ pub(crate) const REPLICATE: Replicate =
     Replicate { every_ms: 1000, commit: Commit::Standby, commit_timeout_ms: 5000 };
 /// The state folder's name in every service's folder.
 pub(crate) const STATE: &str = crate::hosted::FOLDER;
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
