@@ -12,6 +12,12 @@ use hedgerow::proto::{id::MeshId, io::Command};
 use crate::host::{Host, Mesh, until, until_all_up};
 use crate::services::unix_now;
 
+/// The command that revokes `target`, signed with the root key.
+fn revoke(mesh: &Mesh, target: Revoked, at: u64) -> Command {
+    let revocation = Revocation { mesh: MeshId::of_root(&mesh.root.public()), target, at };
+    Command::Revoke(Signed::seal(&revocation, &mesh.root).unwrap())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "exhaustive"]
 async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_expired() {
@@ -23,7 +29,7 @@ async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_exp
     until_all_up(&[&founder, &guest]).await;
     until("the admission is kept", || async { unix_now() > expires }).await;
 
-    guest.node.take().unwrap().shutdown().await.unwrap();
+    guest.shutdown().await;
     guest.start(None).await;
     until_all_up(&[&founder, &guest]).await;
 }
@@ -34,13 +40,7 @@ async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_with_the_reason()
     let founder = mesh.found().await;
     let other = Mesh::new();
     let revoked = mesh.ticket(0, &[&founder]).await;
-    let revocation = Revocation {
-        mesh: MeshId::of_root(&mesh.root.public()),
-        target: Revoked::Ticket(revoked.id()),
-        at: unix_now(),
-    };
-    let signed = Signed::seal(&revocation, &mesh.root).unwrap();
-    founder.client().ask(Command::Revoke(signed)).await.unwrap();
+    founder.client().ask(revoke(&mesh, Revoked::Ticket(revoked.id()), unix_now())).await.unwrap();
 
     for (ticket, reason) in [
         (mesh.ticket(1_700_000_001, &[&founder]).await, Refusal::Expired),
@@ -68,17 +68,8 @@ async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_with_the_reason()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_board_is_thrown_out_everywhere_and_stays_out() {
     let mesh = Mesh::new();
-    let founder = mesh.found().await;
-    let guest = mesh.join("guest", &founder).await;
-    let third = mesh.join("third", &founder).await;
-    until_all_up(&[&founder, &guest, &third]).await;
-    let revocation = Revocation {
-        mesh: MeshId::of_root(&mesh.root.public()),
-        target: Revoked::Node(guest.id()),
-        at: unix_now(),
-    };
-    let signed = Signed::seal(&revocation, &mesh.root).unwrap();
-    third.client().ask(Command::Revoke(signed)).await.unwrap();
+    let (founder, [guest, third]) = mesh.found_with(["guest", "third"]).await;
+    third.client().ask(revoke(&mesh, Revoked::Node(guest.id()), unix_now())).await.unwrap();
     until("the founder knows", || async { founder.sees(&guest.id()).await == Some("left") }).await;
     until("the guest is told", || async {
         let is_expulsion = |event: &Event| {
@@ -106,18 +97,12 @@ async fn a_board_that_missed_the_revocation_of_its_ticket_may_come_back_with_ano
 
 async fn rejoin_with_new_ticket(is_off: bool) {
     let mesh = Mesh::new();
-    let mut founder = mesh.found().await;
-    let member = mesh.join("member", &founder).await;
-    until_all_up(&[&founder, &member]).await;
-    founder.node.take().unwrap().shutdown().await.unwrap();
+    let (mut founder, [member]) = mesh.found_with(["member"]).await;
+    founder.shutdown().await;
 
     let leaked = mesh.ticket(unix_now() + 1000, &[&member]).await;
-    let revocation = Revocation {
-        mesh: MeshId::of_root(&mesh.root.public()),
-        target: Revoked::Ticket(leaked.id()),
-        // The clocks of two boards may be a day apart.
-        at: unix_now() - 2 * 86_400,
-    };
+    // The clocks of two boards may be a day apart.
+    let revocation = revoke(&mesh, Revoked::Ticket(leaked.id()), unix_now() - 2 * 86_400);
     let mut guest = Host::new("guest");
     guest.start(Some(leaked)).await;
     until_all_up(&[&member, &guest]).await;
@@ -126,10 +111,9 @@ async fn rejoin_with_new_ticket(is_off: bool) {
     until_all_up(&[&founder, &member]).await;
     let id = guest.id();
     if is_off {
-        guest.node.take().unwrap().shutdown().await.unwrap();
+        guest.shutdown().await;
     }
-    let signed = Signed::seal(&revocation, &mesh.root).unwrap();
-    founder.client().ask(Command::Revoke(signed)).await.unwrap();
+    founder.client().ask(revocation).await.unwrap();
     for board in [&founder, &member] {
         until("it is no member", || async { board.sees(&id).await.is_none() }).await;
     }
@@ -137,7 +121,7 @@ async fn rejoin_with_new_ticket(is_off: bool) {
         |event: &Event| matches!(event, Event::RefusedBy { reason: Refusal::TicketRevoked, .. });
     if !is_off {
         until("the guest is told", || async { guest.past().iter().any(refused) }).await;
-        guest.node.take().unwrap().shutdown().await.unwrap();
+        guest.shutdown().await;
     }
 
     guest.start(Some(mesh.ticket(0, &[&founder, &member]).await)).await;
@@ -148,7 +132,7 @@ async fn rejoin_with_new_ticket(is_off: bool) {
 async fn a_board_never_changes_its_mesh_and_one_without_a_ticket_says_so() {
     let mesh = Mesh::new();
     let mut board = mesh.found().await;
-    board.node.take().unwrap().shutdown().await.unwrap();
+    board.shutdown().await;
     let other = Mesh::new().ticket(0, &[]).await;
     let error = Node::start(board.settings(Some(other))).await.unwrap_err();
     assert!(matches!(error, StartError::Recover(RecoverError::OtherMesh)), "{error}");

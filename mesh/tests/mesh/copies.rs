@@ -5,14 +5,13 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hedgerow::proto::io::{Event, InstanceView, Reply};
+use hedgerow::proto::io::{Event, InstanceView};
 use hedgerow::proto::order::Action;
 use hedgerow::proto::record::Name;
 use hedgerow::proto::spec::Commit;
-use hedgerow::proto::ticket::Role;
 
-use crate::host::{Host, Mesh, until, until_all_up};
-use crate::services::{instances, order, spec, starts, submit};
+use crate::host::{Host, Mesh, until};
+use crate::services::{execute, instances, spec, starts};
 
 /// A script that increments a counter in its state, and records the counter's value at each start.
 const COUNTS: &str = "n=$(cat state/n 2>/dev/null || echo 0); echo $n >> state/starts; \
@@ -44,18 +43,22 @@ async fn until_ready(hosts: &[&Host]) {
     }
 }
 
+/// Waits until `observer` knows that the service runs on this board.
+async fn until_runs_on(observer: &Host, board: &str) {
+    let runs_there = |view: InstanceView| view.active == board && view.state == "running";
+    let what = format!("it runs on the {board}");
+    until(&what, || async { view(observer).await.is_some_and(runs_there) }).await;
+}
+
 /// A mesh of two boards: the second one runs `counts`, and the first one is the ready standby.
 async fn start_with_standby(mesh: &Mesh, commit: Commit) -> (Host, Host) {
-    let founder = mesh.found().await;
-    let guest = mesh.join("guest", &founder).await;
-    until_all_up(&[&founder, &guest]).await;
-    until("a master is elected", || async { founder.status().await.master.is_some() }).await;
+    let (founder, [guest]) = mesh.found_with(["guest"]).await;
+    founder.until_master_is_elected().await;
     let mut action = spec("counts", COUNTS);
     if let Action::Run(spec) = &mut action {
         spec.replicate.commit = commit;
     }
-    let run = order(mesh, Role::Operator, action);
-    assert_eq!(submit(&founder, run).await, Reply::Done);
+    execute(mesh, &founder, action).await;
     until_ready(&[&founder, &guest]).await;
     until("its start is recorded", || async { !starts(&guest, "counts").is_empty() }).await;
     (founder, guest)
@@ -104,10 +107,7 @@ async fn a_committed_state_is_there_after_a_takeover() {
     // For the shim, dropping the node is the same as `kill -9` of the agent: the service runs until its lease
     // ends.
     drop(guest.node.take());
-    until("the standby carries on", || async {
-        view(&founder).await.is_some_and(|v| v.active == "founder" && v.state == "running")
-    })
-    .await;
+    until_runs_on(&founder, "founder").await;
     let order = std::fs::read_to_string(founder.home.join("services/counts/state/order")).unwrap();
     assert_eq!(order, "2", "what was acknowledged last");
     until("it wrote down where it began", || async { starts(&founder, "counts").len() == 2 }).await;
@@ -119,21 +119,13 @@ async fn a_committed_state_is_there_after_a_takeover() {
 async fn a_planned_move_loses_nothing() {
     let mesh = Mesh::new();
     let (founder, guest) = start_with_standby(&mesh, Commit::Async).await;
-    let run = order(&mesh, Role::Operator, Action::Move(Name::capped("counts")));
-    assert_eq!(submit(&founder, run).await, Reply::Done);
-    until("it has moved", || async {
-        view(&founder).await.is_some_and(|v| v.active == "founder" && v.state == "running")
-    })
-    .await;
+    execute(&mesh, &founder, Action::Move(Name::capped("counts"))).await;
+    until_runs_on(&founder, "founder").await;
     assert_eq!(counter_at_start(&founder, 1).await, counter_value(&guest));
     // Back again. The other board still has the folder of its last run.
     until_ready(&[&founder, &guest]).await;
-    let back = order(&mesh, Role::Operator, Action::Move(Name::capped("counts")));
-    assert_eq!(submit(&founder, back).await, Reply::Done);
-    until("it is back", || async {
-        view(&founder).await.is_some_and(|v| v.active == "guest" && v.state == "running")
-    })
-    .await;
+    execute(&mesh, &founder, Action::Move(Name::capped("counts"))).await;
+    until_runs_on(&founder, "guest").await;
     assert_eq!(counter_at_start(&guest, 2).await, counter_value(&founder));
     assert_eq!(starts(&guest, "counts").len(), 3);
 }

@@ -26,6 +26,12 @@ async fn in_memory(boards: usize) -> Meshes {
     builder.leases(LeasePreset::Sd).start().await.unwrap()
 }
 
+/// Waits until this board knows of a service whose standby is ready.
+async fn until_standby_is_ready(mesh: &Mesh) {
+    let is_ready = async || mesh.services().await.unwrap().iter().any(|service| service.ready);
+    until("another board could take over", is_ready).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
     let mut meshes = in_memory(3).await;

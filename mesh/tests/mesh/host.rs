@@ -68,6 +68,19 @@ impl Mesh {
         host
     }
 
+    /// Starts the founder and these guests, and waits until all see each other up.
+    pub(crate) async fn found_with<const N: usize>(&self, names: [&str; N]) -> (Host, [Host; N]) {
+        let founder = self.found().await;
+        let mut guests = Vec::new();
+        for name in names {
+            guests.push(self.join(name, &founder).await);
+        }
+
+        let all: Vec<&Host> = std::iter::once(&founder).chain(&guests).collect();
+        until_all_up(&all).await;
+        (founder, <[Host; N]>::try_from(guests).ok().unwrap())
+    }
+
     /// A running board that joined through `first`.
     pub(crate) async fn join(&self, name: &str, first: &Host) -> Host {
         let mut host = Host::new(name);
@@ -112,6 +125,15 @@ impl Host {
         let node = Node::start(self.settings(ticket)).await.unwrap();
         self.node = Some(node);
         until("the node has started", || async { self.me_if_started().await.is_some() }).await;
+    }
+
+    /// Stops the node cleanly.
+    pub(crate) async fn shutdown(&mut self) {
+        self.node.take().unwrap().shutdown().await.unwrap();
+    }
+
+    pub(crate) async fn until_master_is_elected(&self) {
+        until("a master is elected", || async { self.status().await.master.is_some() }).await;
     }
 
     pub(crate) fn client(&self) -> Client {

@@ -29,13 +29,11 @@ async fn five_boards_find_each_other_through_one_and_notice_a_death_and_a_return
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_leaves_is_not_suspected() {
     let mesh = Mesh::new();
-    let founder = mesh.found().await;
-    let mut guest = mesh.join("guest", &founder).await;
-    until_all_up(&[&founder, &guest]).await;
+    let (founder, [mut guest]) = mesh.found_with(["guest"]).await;
     let id = guest.id();
     assert_eq!(guest.client().ask(Command::Leave { force: false }).await.unwrap(), Reply::Done);
     until("it left", || async { founder.sees(&id).await == Some("left") }).await;
-    guest.node.take().unwrap().shutdown().await.unwrap();
+    guest.shutdown().await;
     let suspected = |event: &Event| matches!(event, Event::Suspected { node, .. } if *node == id);
     assert!(!founder.past().iter().any(suspected));
 }
@@ -43,10 +41,7 @@ async fn a_board_that_leaves_is_not_suspected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publication_reaches_every_member_once() {
     let mesh = Mesh::new();
-    let founder = mesh.found().await;
-    let b = mesh.join("b", &founder).await;
-    let c = mesh.join("c", &founder).await;
-    until_all_up(&[&founder, &b, &c]).await;
+    let (founder, [b, c]) = mesh.found_with(["b", "c"]).await;
     let topic = "telemetry:b:temp".try_into().unwrap();
     let body = b"21".to_vec().try_into().unwrap();
     b.client().ask(Command::Publish { topic, body }).await.unwrap();

@@ -106,7 +106,7 @@ async fn two_meshes_with_each_others_addresses_never_mix_and_report_it() {
     assert_separate(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
 
     // After a restart, the board dials all its bootstrap peers again.
-    a2.node.take().unwrap().shutdown().await.unwrap();
+    a2.shutdown().await;
     a2.start(None).await;
     until_all_up(&[&a1, &a2, &a3]).await;
     publish_and_check(&a2, "of a", &[&a1, &a3], &[&b1, &b2, &b3]).await;

@@ -14,7 +14,7 @@ use hedgerow::proto::ticket::{Role, Ticket, TicketRequest};
 
 use hedgerow::workload::instance::{Files, Instance};
 
-use crate::host::{Host, Mesh, until, until_all_up};
+use crate::host::{Host, Mesh, until};
 
 /// The action that runs a shell script as a service.
 pub(crate) fn spec(name: &str, script: &str) -> Action {
@@ -35,6 +35,10 @@ pub(crate) fn spec(name: &str, script: &str) -> Action {
     }))
 }
 
+fn removal(name: &str) -> Action {
+    Action::Remove { service: Name::capped(name), force: false }
+}
+
 const SLEEPS: &str = "echo $$ >> state/starts; while :; do sleep 0.1; done";
 
 pub(crate) fn unix_now() -> u64 {
@@ -42,7 +46,7 @@ pub(crate) fn unix_now() -> u64 {
 }
 
 /// An order by an operator of `mesh`.
-pub(crate) fn order(mesh: &Mesh, role: Role, action: Action) -> SignedOrder {
+fn order(mesh: &Mesh, role: Role, action: Action) -> SignedOrder {
     let operator = Keypair::from_seed(&hedgerow::net::random_seed());
     let request = TicketRequest {
         mesh_name: Name::capped("test"),
@@ -64,8 +68,14 @@ pub(crate) fn order(mesh: &Mesh, role: Role, action: Action) -> SignedOrder {
     SignedOrder::seal(&order, &operator, ticket.bind_operator(&operator.public())).unwrap()
 }
 
-pub(crate) async fn submit(host: &Host, order: SignedOrder) -> Reply {
+async fn submit(host: &Host, order: SignedOrder) -> Reply {
     host.client().ask(Command::Order(Box::new(order))).await.unwrap()
+}
+
+/// Submits an operator's order to `host`, and asserts that it is executed.
+pub(crate) async fn execute(mesh: &Mesh, host: &Host, action: Action) {
+    let what = format!("{action:?}");
+    assert_eq!(submit(host, order(mesh, Role::Operator, action)).await, Reply::Done, "{what}");
 }
 
 pub(crate) async fn instances(host: &Host) -> Vec<InstanceView> {
@@ -88,16 +98,11 @@ pub(crate) fn starts(host: &Host, name: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves() {
     let mesh = Mesh::new();
-    let founder = mesh.found().await;
-    let guest = mesh.join("guest", &founder).await;
-    until_all_up(&[&founder, &guest]).await;
-    until("a master is elected", || async { founder.status().await.master.is_some() }).await;
+    let (founder, [guest]) = mesh.found_with(["guest"]).await;
+    founder.until_master_is_elected().await;
     // This board is not the master.
     until("the guest knows the master", || async { guest.status().await.master.is_some() }).await;
-    assert_eq!(
-        submit(&guest, order(&mesh, Role::Operator, spec("api", SLEEPS))).await,
-        Reply::Done
-    );
+    execute(&mesh, &guest, spec("api", SLEEPS)).await;
     for host in [&founder, &guest] {
         until("it runs", || async { state(host, "api").await == Some("running") }).await;
         let resolved = host.client().ask(Command::Resolve(Name::capped("api"))).await.unwrap();
@@ -108,18 +113,13 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
     // The mesh chooses the master's own board last.
     assert_eq!(starts(&guest, "api").len(), 1);
 
-    assert_eq!(
-        submit(&founder, order(&mesh, Role::Operator, Action::Stop(Name::capped("api")))).await,
-        Reply::Done
-    );
+    execute(&mesh, &founder, Action::Stop(Name::capped("api"))).await;
     until("it is stopped", || async {
         state(&guest, "api").await == Some("stopped")
             && guest.past().iter().any(|e| matches!(e, Event::Ended { .. }))
     })
     .await;
-    let remove =
-        order(&mesh, Role::Operator, Action::Remove { service: Name::capped("api"), force: false });
-    assert_eq!(submit(&founder, remove).await, Reply::Done);
+    execute(&mesh, &founder, removal("api")).await;
     until("it is gone", || async { instances(&guest).await.is_empty() }).await;
 }
 
@@ -127,11 +127,10 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
 async fn a_service_survives_its_agent_and_is_started_again_when_it_ends() {
     let mesh = Mesh::new();
     let mut host = mesh.found().await;
-    until("a master is elected", || async { host.status().await.master.is_some() }).await;
-    let run = |name, script| order(&mesh, Role::Operator, spec(name, script));
-    assert_eq!(submit(&host, run("stays", SLEEPS)).await, Reply::Done);
+    host.until_master_is_elected().await;
+    execute(&mesh, &host, spec("stays", SLEEPS)).await;
     let dies = "echo $$ >> state/starts; sleep 0.2; exit 3";
-    assert_eq!(submit(&host, run("dies", dies)).await, Reply::Done);
+    execute(&mesh, &host, spec("dies", dies)).await;
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
     until("it was started again", || async { starts(&host, "dies").len() >= 2 }).await;
     let code = |event: &Event| matches!(event, Event::Ended { why, .. } if why.contains("code 3"));
@@ -147,11 +146,7 @@ async fn a_service_survives_its_agent_and_is_started_again_when_it_ends() {
     .await;
     assert_eq!(starts(&host, "stays").len(), 1, "the service was not restarted");
     for name in ["stays", "dies"] {
-        let stop = order(
-            &mesh,
-            Role::Operator,
-            Action::Remove { service: Name::capped(name), force: false },
-        );
+        let stop = order(&mesh, Role::Operator, removal(name));
         until("the master is elected again", || async {
             submit(&host, stop.clone()).await == Reply::Done
         })
@@ -163,14 +158,12 @@ async fn a_service_survives_its_agent_and_is_started_again_when_it_ends() {
 async fn a_service_that_ignores_the_request_to_end_stays_stopping_until_it_is_killed() {
     let mesh = Mesh::new();
     let host = mesh.found().await;
-    until("a master is elected", || async { host.status().await.master.is_some() }).await;
-    let run = order(&mesh, Role::Operator, spec("deaf", &format!("trap '' TERM; {SLEEPS}")));
-    assert_eq!(submit(&host, run).await, Reply::Done);
+    host.until_master_is_elected().await;
+    execute(&mesh, &host, spec("deaf", &format!("trap '' TERM; {SLEEPS}"))).await;
     // The service writes its first line after it has begun to ignore signals.
     until("it runs", || async { starts(&host, "deaf").len() == 1 }).await;
     until("it is reported", || async { state(&host, "deaf").await == Some("running") }).await;
-    let stop = order(&mesh, Role::Operator, Action::Stop(Name::capped("deaf")));
-    assert_eq!(submit(&host, stop).await, Reply::Done);
+    execute(&mesh, &host, Action::Stop(Name::capped("deaf"))).await;
     assert_eq!(state(&host, "deaf").await, Some("stopping"));
     until("it has stopped", || async { state(&host, "deaf").await == Some("stopped") }).await;
     let killed =
@@ -181,15 +174,11 @@ async fn a_service_that_ignores_the_request_to_end_stays_stopping_until_it_is_ki
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_wait_while_another_board_becomes_master() {
     let mesh = Mesh::new();
-    let founder = mesh.found().await;
-    let second = mesh.join("second", &founder).await;
-    let third = mesh.join("third", &founder).await;
-    until_all_up(&[&founder, &second, &third]).await;
+    let (founder, [second, third]) = mesh.found_with(["second", "third"]).await;
     let voters = || async { founder.status().await.master.map_or(0, |master| master.voters.len()) };
     until("three boards decide", || async { voters().await == 3 }).await;
     let master = founder.status().await.master.unwrap().node;
-    let drain = order(&mesh, Role::Operator, Action::Drain { node: master, drained: true });
-    assert_eq!(submit(&second, drain).await, Reply::Done);
+    execute(&mesh, &second, Action::Drain { node: master, drained: true }).await;
     // Submits one order after the other until another board answers as master.
     for number in 0.. {
         let now = third.status().await.master.unwrap().node;
@@ -213,9 +202,8 @@ async fn orders_wait_while_another_board_becomes_master() {
 async fn a_service_that_runs_with_an_older_specification_is_restarted() {
     let mesh = Mesh::new();
     let mut host = mesh.found().await;
-    until("a master is elected", || async { host.status().await.master.is_some() }).await;
-    let run = order(&mesh, Role::Operator, spec("stays", SLEEPS));
-    assert_eq!(submit(&host, run).await, Reply::Done);
+    host.until_master_is_elected().await;
+    execute(&mesh, &host, spec("stays", SLEEPS)).await;
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
     until("its start is recorded", || async { !starts(&host, "stays").is_empty() }).await;
 
@@ -234,7 +222,7 @@ async fn a_service_that_runs_with_an_older_specification_is_restarted() {
 async fn an_order_without_an_operators_signature_and_a_repeated_order_change_nothing() {
     let mesh = Mesh::new();
     let host = mesh.found().await;
-    until("a master is elected", || async { host.status().await.master.is_some() }).await;
+    host.until_master_is_elected().await;
     let refused = |reply: Reply| match reply {
         Reply::Error(error) => error.code,
         other => panic!("{other:?}"),
@@ -251,9 +239,7 @@ async fn an_order_without_an_operators_signature_and_a_repeated_order_change_not
     assert_eq!(refused(submit(&host, order(&mesh, Role::Operator, stop)).await), "not-found");
     let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
     assert_eq!(submit(&host, run.clone()).await, Reply::Done);
-    let remove =
-        order(&mesh, Role::Operator, Action::Remove { service: Name::capped("api"), force: false });
-    assert_eq!(submit(&host, remove).await, Reply::Done);
+    execute(&mesh, &host, removal("api")).await;
     until("it is gone", || async { instances(&host).await.is_empty() }).await;
     // If somebody records the first order and sends it again, the answer is that it was executed,
     assert_eq!(submit(&host, run).await, Reply::Done);
@@ -264,12 +250,9 @@ async fn an_order_without_an_operators_signature_and_a_repeated_order_change_not
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_waits_for_no_board_that_is_off() {
     let mesh = Mesh::new();
-    let mut founder = mesh.found().await;
-    let guest = mesh.join("guest", &founder).await;
-    until_all_up(&[&founder, &guest]).await;
-    until("a master is elected", || async { founder.status().await.master.is_some() }).await;
-    let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
-    assert_eq!(submit(&founder, run).await, Reply::Done);
+    let (mut founder, [guest]) = mesh.found_with(["guest"]).await;
+    founder.until_master_is_elected().await;
+    execute(&mesh, &founder, spec("api", SLEEPS)).await;
     until("the standby is ready", async || instances(&guest).await.iter().any(|it| it.ready)).await;
     until("its start is recorded", || async { !starts(&guest, "api").is_empty() }).await;
     assert_eq!(starts(&guest, "api").len(), 1, "the guest is the active");

@@ -12,7 +12,7 @@ use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Connection, Fault, Hosted, M
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::in_memory;
+use super::{in_memory, until_standby_is_ready};
 use crate::host::until;
 
 /// The instructions of a test, and what its services report.
@@ -116,10 +116,7 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
     let observer = (active + 1) % 3;
     let mut locations = meshes[observer].follow("porter");
     assert_eq!(locations.next().await.unwrap(), first);
-    until("another board could take over", async || {
-        meshes[active].services().await.unwrap().iter().any(|service| service.ready)
-    })
-    .await;
+    until_standby_is_ready(&meshes[active]).await;
     meshes.crash(active);
     let closed = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
     let closed = closed.expect("the connection ends with the service").unwrap_err();

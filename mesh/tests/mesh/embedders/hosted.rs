@@ -14,7 +14,7 @@ use hedgerow::mesh::{
 use tracing::Level;
 use tracing::instrument::WithSubscriber as _;
 
-use super::in_memory;
+use super::{in_memory, until_standby_is_ready};
 use crate::host::until;
 
 /// The instructions of a test for its services, and what the services report. Services are restored from bytes, so they
@@ -400,10 +400,7 @@ async fn each_board_passes_its_own_handles_to_its_service() {
     }
     let Some(Heard::Message(_, first)) = messages.next().await else { panic!("nothing heard") };
     let active = meshes.position(&first).unwrap();
-    until("another board could take over", async || {
-        meshes[active].services().await.unwrap().iter().any(|service| service.ready)
-    })
-    .await;
+    until_standby_is_ready(&meshes[active]).await;
     meshes.shutdown(active).await;
     loop {
         let message = messages.next().await.unwrap();

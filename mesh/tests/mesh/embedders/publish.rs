@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::timeout;
 
+use super::until_standby_is_ready;
 use crate::host::until;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
@@ -86,8 +87,7 @@ async fn datagrams_and_connections_follow_the_service() {
         let echo = board.service("echo").port("echo", 0).publish("echo", PORT);
         echo.host(Echo).await.unwrap();
     }
-    let ready = async |board: &Mesh| board.services().await.unwrap().iter().any(|it| it.ready);
-    until("another board could take over", async || ready(&boards[0]).await).await;
+    until_standby_is_ready(&boards[0]).await;
     for board in 0..3 {
         until_echo(board).await;
         // The same client again, over its session.
