@@ -6,7 +6,6 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hedgerow::clock;
 use hedgerow::workload::handle::Handle;
 use hedgerow::workload::lease::{LeaseError, LeaseFile};
 use hedgerow::workload::process::Found;
@@ -25,6 +24,12 @@ impl CommitClient {
 
     fn send(&mut self, text: &str) {
         self.0.get_mut().write_all(text.as_bytes()).unwrap();
+    }
+
+    /// Asks for a commit, and returns the id under which the agent gets it.
+    fn request_commit(&mut self, agent: &mut Handle) -> u64 {
+        self.send("commit\n");
+        next_commit(agent)
     }
 
     fn answer(&mut self) -> String {
@@ -55,8 +60,7 @@ fn each_result_has_its_line() {
         (CommitResult::Fenced, "fenced\n"),
         (CommitResult::Unknown, "unknown\n"),
     ] {
-        client.send("commit\n");
-        let id = next_commit(&mut handle);
+        let id = client.request_commit(&mut handle);
         handle.committed(id, result).unwrap();
         assert_eq!(client.answer(), text);
         assert!(handle.committed(id, result).is_err(), "a commit is answered only once");
@@ -73,8 +77,7 @@ fn several_commits_can_wait_and_are_answered_in_any_order() {
     let mut ids = Vec::new();
     for _ in 0..16 {
         let mut client = CommitClient::to(&handle);
-        client.send("commit\n");
-        ids.push(next_commit(&mut handle));
+        ids.push(client.request_commit(&mut handle));
         clients.push(client);
     }
     assert_eq!(handle.status().unwrap().commits_waiting, 16);
@@ -101,8 +104,7 @@ fn a_commit_waits_for_an_agent_and_the_next_agent_answers_it() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
     let mut client = CommitClient::to(&handle);
-    client.send("commit\n");
-    let commit_id = next_commit(&mut handle);
+    let commit_id = client.request_commit(&mut handle);
     drop(handle);
     let Found::Running(mut handle) = board.adopt() else { panic!("not running") };
     assert_eq!(next_commit(&mut handle), commit_id);
@@ -115,8 +117,7 @@ fn a_commit_that_is_interrupted_by_a_kill_is_unknown() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
     let mut client = CommitClient::to(&handle);
-    client.send("commit\n");
-    next_commit(&mut handle);
+    client.request_commit(&mut handle);
     handle.kill().unwrap();
     assert_eq!(client.answer(), "unknown\n");
 }
@@ -141,7 +142,7 @@ fn a_reader_of_the_lease_file_never_sees_a_mixture_of_two_leases() {
             reads
         });
         for _ in 0..2_000 {
-            handle.extend(clock::now_ns() + TIMEOUT.as_nanos() as u64).unwrap();
+            handle.extend(long_lease()).unwrap();
         }
         done.store(true, Ordering::Relaxed);
         assert!(reader.join().unwrap() > 0);
@@ -152,8 +153,7 @@ fn a_reader_of_the_lease_file_never_sees_a_mixture_of_two_leases() {
 fn the_lease_file_says_expired_before_the_service_dies() {
     let board = Board::new();
     for _ in 0..10 {
-        let mut handle = board.start("say up; exec sleep 1000");
-        assert_eq!(board.receive(), "up");
+        let mut handle = board.start_until_up("say up; exec sleep 1000");
         let lease = LeaseFile::open(&handle.files().lease()).unwrap();
         assert!(lease.valid_now(7));
         let service = Process::of(handle.pid().unwrap() as i32).unwrap();

@@ -93,7 +93,7 @@ fn an_extension_keeps_the_service_alive_unless_it_comes_too_late() {
     assert!(lease.valid_now(7));
     assert!(!lease.valid_now(8), "the lease belongs to another epoch");
 
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!(exit.cause, Cause::Fenced);
     assert!(exit.at_ns >= until - KILL_BOUND);
     assert_eq!(lease.read().unwrap().valid_until_ns, 0, "the file says that the lease has expired");
@@ -168,7 +168,7 @@ fn a_frozen_service_does_not_run_and_dies_at_its_deadline() {
     assert!(cpu_ticks() > before, "the loop runs again: the check above can fail");
 
     handle.freeze().unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(board.alive().is_empty());
 }
@@ -176,14 +176,10 @@ fn a_frozen_service_does_not_run_and_dies_at_its_deadline() {
 #[test]
 fn without_a_cgroup_and_a_namespace_freezing_works_by_signals() {
     let board = Board::new();
-    let mut instance = board.instance(WITH_DAEMON);
-    instance.isolate_pids = false;
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
-    let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.receive(), "daemon");
+    let mut handle = board.start_uncontained_daemon(long_lease());
     handle.freeze().unwrap();
     handle.stop(std::time::Duration::from_millis(1)).unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!(exit.cause, Cause::Stopped);
     assert!(board.alive().is_empty());
 }

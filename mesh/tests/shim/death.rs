@@ -34,11 +34,7 @@ fn killing_the_shim_kills_the_service_and_its_daemon_within_d() {
 #[test]
 fn uncontained_its_init_still_cleans_up_after_a_killed_shim() {
     let board = Board::new();
-    let mut instance = board.instance(WITH_DAEMON);
-    instance.isolate_pids = false;
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
-    let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.receive(), "daemon");
+    let mut handle = board.start_uncontained_daemon(long_lease());
     assert!(board.alive().len() >= 2);
     assert!(!handle.status().unwrap().containment.pid_namespace);
     handle.connection().abort().unwrap();
@@ -49,11 +45,8 @@ fn uncontained_its_init_still_cleans_up_after_a_killed_shim() {
 #[test]
 fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
     let board = Board::new();
-    let mut instance = board.instance(WITH_DAEMON);
-    instance.isolate_pids = false;
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
-    let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.receive(), "daemon");
+    let until = long_lease();
+    let mut handle = board.start_uncontained_daemon(until);
     let init_pid = parent_of(handle.pid().unwrap());
     let init = Process::of(init_pid).unwrap();
     // A stopped init cannot clean up, and it does not die with the shim.
@@ -120,7 +113,7 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
 
     handle.stop(TIMEOUT).unwrap();
     assert_eq!(board.receive(), "term");
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.how, exit.cause), (Termination::Code(0), Cause::Stopped));
     hedgerow_testkit::until("the exit is written", || handle.files().exit().exists());
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
@@ -143,14 +136,13 @@ fn run_as_agent(folder: &Path) -> ! {
 #[test]
 fn a_second_shim_is_refused_while_the_first_one_lives() {
     let board = Board::new();
-    let mut first = board.start("say up; exec sleep 1000");
     // The shell must read the script before it is replaced.
-    assert_eq!(board.receive(), "up");
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
+    let mut first = board.start_until_up("say up; exec sleep 1000");
+    let until = long_lease();
     let again = board.runtime.start(&board.instance("exec sleep 1000"), until);
     assert!(again.unwrap_err().to_string().contains("living shim"));
     first.kill().unwrap();
-    let exit = first.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut first);
     assert_eq!((exit.how, exit.cause), (Termination::Signal(9), Cause::Killed));
     // At once, while the first shim may still be ending.
     let mut second = board.start("exec sleep 1000");

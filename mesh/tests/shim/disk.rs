@@ -32,7 +32,7 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let until = clock::now_ns() + LEASE;
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.receive(), "up");
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(board.alive().is_empty());
     assert!(!handle.files().exit().exists(), "the disk must stall: the check above can fail");
@@ -42,26 +42,25 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
 #[test]
 fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     let board = Board::new();
-    let mut handle = board.start("say up; exec sleep 1000");
-    assert_eq!(board.receive(), "up");
+    let mut handle = board.start_until_up("say up; exec sleep 1000");
 
     let (runtime, _) = split_runtime(&board);
     let mut found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
+    let until = long_lease();
     let instance = board.instance("say again; exec sleep 1000");
     let again = runtime.start(&instance, until);
     assert!(again.unwrap_err().to_string().contains("living shim"));
     found.clear();
 
     handle.kill().unwrap();
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Signal(9));
+    assert_eq!(wait_exit(&mut handle).how, Termination::Signal(9));
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.receive(), "again");
     let found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
     handle.kill().unwrap();
-    handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    wait_exit(&mut handle);
     assert!(handle.files().exit().starts_with(board.folder.join("run")));
     hedgerow_testkit::until("the exit is written", || handle.files().exit().exists());
     assert!(matches!(&runtime.adopt().unwrap()[..], [Found::Ended { .. }]));

@@ -42,7 +42,7 @@ fn assert_has_not_run(board: &Board) {
 }
 
 fn assert_killed_without_running(board: &Board, mut handle: Handle) {
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().cause, Cause::Fenced);
+    assert_eq!(wait_exit(&mut handle).cause, Cause::Fenced);
     board.nothing_is_left_within(TIMEOUT);
     assert_has_not_run(board);
 }

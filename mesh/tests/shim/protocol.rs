@@ -86,7 +86,7 @@ fn an_agent_that_does_not_read_is_dropped_and_delays_nothing() {
         Err(_) => true,
     });
     assert!(dropped, "the shim never dropped the agent");
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(exit.at_ns < until);
 }

@@ -68,12 +68,11 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     instance.env.insert(HOME.to_owned(), home.display().to_string());
     instance.folder = home.join("services/svc");
     instance.isolate_pids = isolate_pids;
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
-    let mut handle = runtime.start(&instance, until).unwrap();
+    let mut handle = runtime.start(&instance, long_lease()).unwrap();
     let containment = handle.status().unwrap().containment.clone();
     let commit_id = next_commit(&mut handle);
     handle.committed(commit_id, CommitResult::Unprotected).unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     let log = fs::read_to_string(handle.files().log()).unwrap_or_default();
     assert_eq!(exit.how, Termination::Code(0), "{log}");
     let printed = fs::read_to_string(home.join("services/svc/state/reached")).unwrap();
@@ -156,8 +155,7 @@ fn a_service_starts_where_namespaces_are_allowed_and_cannot_be_used() {
     let filter: BpfProgram = rules.unwrap().try_into().unwrap();
     // The filter applies to this thread and to the processes that the thread starts.
     seccompiler::apply_filter(&filter).unwrap();
-    let mut handle = board.start("say up; exec sleep 1000");
-    assert_eq!(board.receive(), "up");
+    let mut handle = board.start_until_up("say up; exec sleep 1000");
     let containment = handle.status().unwrap().containment.clone();
     assert!(!containment.user_namespace && !containment.own_proc, "{containment:?}");
     assert_eq!(containment.pid_namespace, isolates);

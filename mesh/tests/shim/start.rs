@@ -28,8 +28,8 @@ fn after_the_deadline_nothing_starts() {
     assert_eq!(handle.status().unwrap().phase, Phase::Waiting);
     assert!(!board.state("ran").exists());
     // The start was refused early, so the same shim can still start the service.
-    handle.start(clock::now_ns() + TIMEOUT.as_nanos() as u64).unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    handle.start(long_lease()).unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!(exit.how, Termination::Code(0));
     assert!(
         board.state("ran").exists(),
@@ -54,7 +54,7 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
                 // A service that was killed just after its start may have run, within its lease.
                 let asked_in_time = handle.status().is_err();
                 let never_ran = !asked_in_time || {
-                    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+                    let exit = wait_exit(&mut handle);
                     matches!(exit.how, Termination::NotStarted(_))
                 };
                 stopped_late += u32::from(asked_in_time && never_ran);
@@ -71,7 +71,7 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
 fn the_init_does_not_show_the_command_line_of_its_shim() {
     let board = Board::new();
     let mut handle = board.start("cat /proc/$PPID/cmdline > line");
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Code(0));
+    assert_eq!(wait_exit(&mut handle).how, Termination::Code(0));
     let line = fs::read_to_string(board.state("line")).unwrap();
     assert_eq!(line.trim_end_matches('\0'), "hedgerow-init");
 }
@@ -147,7 +147,7 @@ fn the_exit_code_or_the_signal_is_reported_and_kept() {
     ] {
         let board = Board::new();
         let mut handle = board.start(script);
-        let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+        let exit = wait_exit(&mut handle);
         assert_eq!((exit.how, exit.cause), (how, Cause::Itself), "{script}");
         assert_eq!((exit.epoch, exit.boot_id), (7, clock::boot_id().unwrap()));
     }
@@ -156,23 +156,22 @@ fn the_exit_code_or_the_signal_is_reported_and_kept() {
 #[test]
 fn stop_asks_first_and_kills_after_the_grace() {
     let board = Board::new();
-    let mut handle = board.start("trap 'exit 3' TERM; say up; while :; do sleep 1000 & wait; done");
-    assert_eq!(board.receive(), "up");
+    let mut handle =
+        board.start_until_up("trap 'exit 3' TERM; say up; while :; do sleep 1000 & wait; done");
     handle.stop(TIMEOUT).unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.how, exit.cause), (Termination::Code(3), Cause::Stopped));
 
-    let mut handle = board.start("trap '' TERM; say up; while :; do sleep 1000; done");
-    assert_eq!(board.receive(), "up");
+    let mut handle = board.start_until_up("trap '' TERM; say up; while :; do sleep 1000; done");
     handle.stop(Duration::from_millis(20)).unwrap();
-    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
+    let exit = wait_exit(&mut handle);
     assert_eq!((exit.how, exit.cause), (Termination::Signal(9), Cause::Stopped));
 }
 
 #[test]
 fn an_error_names_the_program_or_folder_that_is_missing() {
     let board = Board::new();
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
+    let until = long_lease();
     let mut instance = board.instance("");
     instance.command = vec!["/nonexistent/program".to_owned()];
     let error = board.runtime.start(&instance, until).unwrap_err();
@@ -201,8 +200,7 @@ fn the_service_sees_its_environment_its_namespace_and_its_ports() {
     let port = free_ports(1).unwrap()[0];
     instance.ports.insert("http".to_owned(), port);
     instance.command.push("${PORT_HTTP}".to_owned());
-    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
-    let _handle = board.runtime.start(&instance, until).unwrap();
+    let _handle = board.runtime.start(&instance, long_lease()).unwrap();
     assert_eq!(board.receive(), format!("svc 0 7 node {port} {port} []"));
 }
 
@@ -237,7 +235,7 @@ fn the_size_of_the_logs_is_limited() {
     let mut handle = board
         .start("echo first; echo bad >&2; head -c 300000 /dev/zero | tr '\\0' '\\n'; echo last");
     let log = handle.files().log();
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Code(0));
+    assert_eq!(wait_exit(&mut handle).how, Termination::Code(0));
     // As long as output is being written, the folder is locked.
     let folder = fs::File::open(handle.files().disk()).unwrap();
     rustix::fs::flock(&folder, rustix::fs::FlockOperation::LockShared).unwrap();

@@ -13,6 +13,7 @@ use hedgerow::clock::{self, Timer};
 use hedgerow::workload::handle::Handle;
 use hedgerow::workload::instance::{Instance, Limits, Mode};
 use hedgerow::workload::process::{Found, ProcessRuntime, Runtime};
+use hedgerow::workload::wire::Exit;
 use hedgerow_testkit::process_ids;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -95,8 +96,23 @@ impl Board {
 
     /// Starts `script` with a lease that outlasts the test.
     pub(crate) fn start(&self, script: &str) -> Handle {
-        let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
+        let until = long_lease();
         self.runtime.start(&self.instance(script), until).unwrap()
+    }
+
+    /// As [`Board::start`], and waits until the script has sent `up`.
+    pub(crate) fn start_until_up(&self, script: &str) -> Handle {
+        let handle = self.start(script);
+        assert_eq!(self.receive(), "up");
+        handle
+    }
+
+    /// Starts [`WITH_DAEMON`] without a PID namespace, and waits until the daemon runs.
+    pub(crate) fn start_uncontained_daemon(&self, until: u64) -> Handle {
+        let instance = Instance { isolate_pids: false, ..self.instance(WITH_DAEMON) };
+        let handle = self.runtime.start(&instance, until).unwrap();
+        assert_eq!(self.receive(), "daemon");
+        handle
     }
 
     /// The next line that a service has sent with `say`.
@@ -162,6 +178,17 @@ impl Drop for Board {
         }
         let _ = fs::remove_dir_all(&self.folder);
     }
+}
+
+/// The end of a lease that outlasts the test.
+pub(crate) fn long_lease() -> u64 {
+    clock::now_ns() + TIMEOUT.as_nanos() as u64
+}
+
+/// Waits until the service has ended.
+#[track_caller]
+pub(crate) fn wait_exit(handle: &mut Handle) -> Exit {
+    handle.wait_exit(TIMEOUT).unwrap().unwrap()
 }
 
 /// Sends one message with its length before it.
