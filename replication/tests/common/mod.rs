@@ -13,9 +13,10 @@ use hedgerow_replication::path::RelPath;
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::Vfs;
 use hedgerow_replication::{
-    Ancestor, CkptId, Durable, Layer, Receiver, SealedManifest, Store, StoreConfig, Transfer,
+    Ancestor, CaptureOptions, CkptId, Durable, Layer, Receiver, SealedManifest, Store, StoreConfig,
+    Transfer,
 };
-use hedgerow_testkit::{TempDir, temp_dir};
+use hedgerow_testkit::{TempDir, random_bytes, temp_dir};
 
 pub(crate) const SHOP: &str = "shop";
 pub(crate) const CHUNK: usize = 16 << 10;
@@ -26,6 +27,12 @@ pub(crate) fn path(text: &str) -> RelPath {
 
 pub(crate) fn ckpt(seq: u64) -> CkptId {
     CkptId { epoch: 1, seq }
+}
+
+/// The options of a capture at the time 0, without a previous capture.
+pub(crate) fn capture_options<'a>(seq: u64) -> CaptureOptions<'a> {
+    let (ckpt, layer) = (ckpt(seq), Layer::Instance);
+    CaptureOptions { ckpt, layer, page_bytes: 4096, now_ns: 0, previous: None, full: false }
 }
 
 /// A state of plain files.
@@ -49,6 +56,24 @@ pub(crate) fn encode(
 ) -> Transfer {
     let ancestor = from.map(|manifest| Ancestor { manifest, chunks });
     Transfer::encode(state, chunks, ancestor, 1).unwrap()
+}
+
+/// The transfer of a whole state whose only file is `db`.
+pub(crate) fn full_transfer(seq: u64, db: &[u8]) -> Transfer {
+    let mut chunks = MemChunks::default();
+    let state = state(seq, &[("db", db)], &mut chunks);
+    encode(&state, None, &chunks)
+}
+
+/// The path of the first pack of [`SHOP`].
+pub(crate) fn first_pack(vfs: &impl Vfs) -> String {
+    format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name)
+}
+
+/// Fills the chunk with this index with random bytes.
+pub(crate) fn rewrite_chunk(db: &mut [u8], index: u64, seed: u64) {
+    let at = usize::try_from(index).unwrap() * CHUNK;
+    db[at..at + CHUNK].copy_from_slice(&random_bytes(seed, CHUNK));
 }
 
 /// Receives the missing segments of a transfer, and finishes it.

@@ -10,13 +10,13 @@ use std::time::{Duration, SystemTime};
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::manifest::Manifest;
-use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
+use hedgerow_replication::{CaptureOptions, SealedManifest, capture};
 use hedgerow_testkit::{Rng, Running, random_bytes};
 use memmap2::MmapMut;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::ckpt;
+use super::capture_options;
 
 /// How many states each program is captured in.
 pub(crate) const STATES: u64 = 60;
@@ -176,14 +176,7 @@ pub(crate) fn now_ns() -> i64 {
 
 /// Captures the folder without any cache.
 pub(crate) fn full_capture(root: &Path, seq: u64) -> SealedManifest {
-    let options = CaptureOptions {
-        ckpt: ckpt(seq),
-        layer: Layer::Instance,
-        page_bytes: 4096,
-        now_ns: now_ns(),
-        previous: None,
-        full: true,
-    };
+    let options = CaptureOptions { now_ns: now_ns(), full: true, ..capture_options(seq) };
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
 }
 

@@ -14,7 +14,7 @@ use hedgerow_replication::{SealedManifest, Store, StoreConfig, Transfer};
 use hedgerow_testkit::random_bytes;
 
 use crate::common::{
-    self, CHUNK, SHOP, ckpt, content, delta, encode, receive, receive_delta, state,
+    self, CHUNK, SHOP, ckpt, content, delta, encode, receive, receive_delta, rewrite_chunk, state,
 };
 
 /// Six states of 16 chunks. Each state changes the same ten chunks and one other chunk. So each old pack is mostly but
@@ -35,8 +35,7 @@ impl Script {
         let (mut states, mut contents) = (Vec::new(), Vec::new());
         for seq in 1..=6u64 {
             for changed in (0..10).chain([10 + seq % 6]) {
-                let at = usize::try_from(changed).unwrap() * CHUNK;
-                db[at..at + CHUNK].copy_from_slice(&random_bytes(seq * 100 + changed, CHUNK));
+                rewrite_chunk(&mut db, changed, seq * 100 + changed);
             }
             states.push(state(seq, &[("db", &db)], &mut chunks));
             contents.push(db.clone());

@@ -16,15 +16,13 @@ use hedgerow_testkit::{random_bytes, rounds, skip};
 use proptest::prelude::*;
 
 use crate::common::writes::now_ns;
-use crate::common::{CHUNK, MemoryDir, SHOP, ckpt, encode, open, path, receive};
+use crate::common::{CHUNK, MemoryDir, SHOP, capture_options, ckpt, encode, open, path, receive};
 
 /// One day. The tests add it to the clock, so that a capture trusts the timestamps of all files.
 const LATER_NS: i64 = 86_400_000_000_000;
 
 fn options(seq: u64, previous: Option<&Captured>) -> CaptureOptions<'_> {
-    let now_ns = now_ns() + LATER_NS;
-    let (ckpt, layer) = (ckpt(seq), Layer::Instance);
-    CaptureOptions { ckpt, layer, page_bytes: 4096, now_ns, previous, full: false }
+    CaptureOptions { now_ns: now_ns() + LATER_NS, previous, ..capture_options(seq) }
 }
 
 fn take(root: &Path, seq: u64, previous: Option<&Captured>, chunks: &mut MemChunks) -> Captured {

@@ -6,7 +6,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use hedgerow_replication::Layer;
 use hedgerow_replication::capture::{
@@ -17,6 +17,7 @@ use hedgerow_testkit::{TempDir, temp_dir};
 use memmap2::MmapMut;
 
 use crate::common::ckpt;
+use crate::common::writes::now_ns;
 
 /// This process as a service. It holds the file `inner/open` open, and has closed `closed`.
 struct Service {
@@ -48,7 +49,7 @@ impl Service {
     /// Captures with a clock that is `ahead_ns` ahead. Returns whether the capture has found a change.
     fn capture(&mut self, ahead_ns: i64) -> bool {
         let me = [i32::try_from(std::process::id()).unwrap()];
-        let now_ns = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap() + ahead_ns;
+        let now_ns = now_ns() + ahead_ns;
         for paused in [false, true] {
             let scan = Scan { now_ns, open: &OpenFiles::of(me), still: paused, full: false };
             self.folder.scan(scan, &mut self.chunks).unwrap();

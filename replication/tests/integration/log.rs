@@ -11,10 +11,10 @@ use std::path::Path;
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::log::{Change, Inbox, Position, read};
-use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
+use hedgerow_replication::{CaptureOptions, SealedManifest, capture};
 
-use crate::common::ckpt;
 use crate::common::writes::assert_same;
+use crate::common::{capture_options, ckpt};
 
 fn start(seq: u64) -> Position {
     Position::of(ckpt(seq))
@@ -43,14 +43,7 @@ fn ship(log: &Path, to: Position, max: usize, inbox: &mut Inbox) {
 
 /// Reads every byte of a folder.
 fn full_capture(root: &Path) -> SealedManifest {
-    let options = CaptureOptions {
-        ckpt: ckpt(0),
-        layer: Layer::Instance,
-        page_bytes: 4096,
-        now_ns: 0,
-        previous: None,
-        full: true,
-    };
+    let options = CaptureOptions { full: true, ..capture_options(0) };
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
 }
 

@@ -7,10 +7,15 @@ use hedgerow_replication::chunk::{ChunkSink, ChunkSource, MemChunks};
 use hedgerow_replication::store::{ScrubCursor, SliceStart, StoreError};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Loss, MemVfs, OsVfs, Vfs};
-use hedgerow_replication::{ChunkId, CkptId, Receiver, Store, StoreConfig};
+use hedgerow_replication::{
+    ChunkId, CkptId, Durable, Receiver, SealedManifest, Store, StoreConfig,
+};
 use hedgerow_testkit::{random_bytes, temp_dir};
 
-use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
+use crate::common::{
+    CHUNK, SHOP, ckpt, content, encode, first_pack, full_transfer, open, path, receive,
+    rewrite_chunk, state,
+};
 
 fn seqs(store: &Store) -> Vec<u64> {
     store.states(SHOP).iter().map(|state| state.ckpt.seq).collect()
@@ -21,8 +26,7 @@ fn commit_states(store: &mut Store, count: u64) -> Vec<Vec<u8>> {
     let mut db = random_bytes(0, 8 * CHUNK);
     let mut all = Vec::new();
     for seq in 1..=count {
-        let at = usize::try_from(seq % 8).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
+        rewrite_chunk(&mut db, seq % 8, seq);
         commit(store, seq, &db);
         all.push(db.clone());
     }
@@ -32,11 +36,22 @@ fn commit_states(store: &mut Store, count: u64) -> Vec<Vec<u8>> {
 fn commit(store: &mut Store, seq: u64, db: &[u8]) {
     let mut chunks = MemChunks::default();
     let state = state(seq, &[("db", db)], &mut chunks);
+    assert_eq!(commit_state(store, &state, &chunks).ckpt(), ckpt(seq));
+}
+
+fn commit_state(store: &mut Store, state: &SealedManifest, chunks: &MemChunks) -> Durable {
     let mut draft = store.begin(SHOP).unwrap();
     for (id, _) in state.chunks() {
         draft.put(id, &chunks.read_chunk(&id).unwrap()).unwrap();
     }
-    assert_eq!(draft.commit(&state).unwrap().ckpt(), ckpt(seq));
+    draft.commit(state).unwrap()
+}
+
+fn read_file(vfs: &MemVfs, name: &str) -> Vec<u8> {
+    let file = vfs.open(name).unwrap();
+    let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
+    file.read_at(0, &mut bytes).unwrap();
+    bytes
 }
 
 #[test]
@@ -65,9 +80,8 @@ fn hundreds_of_checkpoints_neither_fill_the_disk_nor_wear_it_out() {
     let (mut stored, mut rewritten) = (db.len() as u64, 0);
     for seq in 1..=300 {
         // A growing part and a hot spot: the worst for one pack per checkpoint.
-        let at = usize::try_from(seq * 13 % 50).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
-        db[60 * CHUNK..61 * CHUNK].copy_from_slice(&random_bytes(seq + 10_000, CHUNK));
+        rewrite_chunk(&mut db, seq * 13 % 50, seq);
+        rewrite_chunk(&mut db, 60, seq + 10_000);
         commit(&mut store, seq, &db);
         stored += 2 * CHUNK as u64;
         rewritten += store.gc(SHOP, &[]).unwrap().rewritten_bytes;
@@ -89,8 +103,7 @@ fn pinned_states_stay_intact_through_hundreds_of_checkpoints() {
     let mut db = random_bytes(0, 64 * CHUNK);
     let mut kept: Vec<(u64, Vec<u8>)> = Vec::new();
     for seq in 1..=400 {
-        let at = usize::try_from(seq * 13 % 64).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
+        rewrite_chunk(&mut db, seq * 13 % 64, seq);
         commit(&mut store, seq, &db);
         if seq % 10 == 0 {
             kept.push((seq, db.clone()));
@@ -151,11 +164,7 @@ fn the_ancestor_of_an_unfinished_transfer_stays() {
     let slow = encode(&all[4], Some(&all[0]), &chunks);
     let mut receiver = Receiver::open(&mut store, SHOP, slow.header.bytes()).unwrap();
     for one in &all[1..4] {
-        let mut draft = store.begin(SHOP).unwrap();
-        for (id, _) in one.chunks() {
-            draft.put(id, &chunks.read_chunk(&id).unwrap()).unwrap();
-        }
-        let _ = draft.commit(one).unwrap();
+        let _ = commit_state(&mut store, one, &chunks);
         store.gc(SHOP, &[]).unwrap();
     }
     assert_eq!(seqs(&store), [1, 3, 4]);
@@ -235,9 +244,7 @@ fn a_quota_refuses_clearly_and_before_writing() {
 fn a_full_disk_is_reported_and_temporary() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", &random_bytes(1, 100_000))], &mut chunks);
-    let transfer = encode(&one, None, &chunks);
+    let transfer = full_transfer(1, &random_bytes(1, 100_000));
     vfs.set_capacity_bytes(150_000);
     let error = receive(&mut store, &transfer).unwrap_err();
     assert!(matches!(error, TransferError::Store(StoreError::DiskFull { .. })), "{error}");
@@ -254,15 +261,10 @@ fn the_scrub_finds_rot_and_a_peer_repairs_it() {
     let file = store.manifest(SHOP, ckpt(2)).unwrap();
     let victim = file.file(&path("db")).unwrap().chunks(16384).nth(5).unwrap().id;
     let bytes = store.chunks(SHOP).read_chunk(&victim).unwrap();
-    let pack = vfs.list(SHOP).unwrap()[0].name.clone();
-    let raw = {
-        let file = vfs.open(&format!("{SHOP}/{pack}")).unwrap();
-        let mut all = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
-        file.read_at(0, &mut all).unwrap();
-        all
-    };
+    let pack = first_pack(&vfs);
+    let raw = read_file(&vfs, &pack);
     let at = raw.windows(64).position(|window| window == &bytes[..64]).unwrap();
-    vfs.flip_bit(&format!("{SHOP}/{pack}"), at as u64 + 10, 0);
+    vfs.flip_bit(&pack, at as u64 + 10, 0);
     let read = store.chunks(SHOP).read_chunk(&victim);
     assert!(matches!(read, Err(StoreError::ChunkRotten { id, .. }) if id == victim));
 
@@ -301,7 +303,7 @@ fn slices_follow_the_disk_also_past_a_damaged_head_and_change_nothing() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let db = commit_states(&mut store, 1).remove(0);
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let pack = first_pack(&vfs);
     let record = |index: usize| (8 + index * (36 + CHUNK)) as u64;
     vfs.flip_bit(&pack, record(3), 0);
     let mut next = Some(SliceStart::default());
@@ -338,7 +340,7 @@ fn what_a_condemned_state_lacks_is_written_again_by_the_next() {
     let contents = commit_states(&mut store, 2);
     assert_eq!(store.condemn(SHOP, ckpt(2)).unwrap(), [], "it can be read");
     assert_eq!(store.condemn(SHOP, ckpt(9)).unwrap(), [ckpt(9)], "it was never there");
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let pack = first_pack(&vfs);
     vfs.flip_bit(&pack, 60_000, 0);
     assert_eq!(store.condemn(SHOP, ckpt(2)).unwrap(), [ckpt(1), ckpt(2)]);
     assert!(store.states(SHOP).is_empty());
@@ -354,8 +356,8 @@ fn what_a_condemned_state_lacks_is_written_again_by_the_next() {
 fn a_corrupt_manifest_is_noticed_by_the_scrub() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let _ = receive_one(&mut store);
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let _ = receive(&mut store, &full_transfer(1, b"one")).unwrap();
+    let pack = first_pack(&vfs);
     vfs.flip_bit(&pack, 8 + 36 + 3 + 36 + 20, 0); // head, chunk record, manifest record's head
     assert!(matches!(store.manifest(SHOP, ckpt(1)), Err(StoreError::ManifestRotten { .. })));
     let report = store.scrub(ScrubCursor::default(), u64::MAX).unwrap();
@@ -366,11 +368,9 @@ fn a_corrupt_manifest_is_noticed_by_the_scrub() {
 #[test]
 fn a_damaged_pack_is_reported_and_its_state_can_be_sent_again() {
     let vfs = MemVfs::new(0);
-    let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", &random_bytes(1, 5 * CHUNK))], &mut chunks);
-    let transfer = encode(&one, None, &chunks);
+    let transfer = full_transfer(1, &random_bytes(1, 5 * CHUNK));
     let _ = receive(&mut open(&vfs), &transfer).unwrap();
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let pack = first_pack(&vfs);
     let len = vfs.list(SHOP).unwrap()[0].len_bytes;
     vfs.flip_bit(&pack, len - 100, 1);
     let mut store = open(&vfs);
@@ -414,10 +414,8 @@ fn a_corrupt_piece_of_a_manifest_is_not_used_again() {
     let db = random_bytes(1, 3_000 * CHUNK);
     commit(&mut store, 1, &db);
     let manifest = store.manifest(SHOP, ckpt(1)).unwrap();
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
-    let file = vfs.open(&pack).unwrap();
-    let mut raw = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
-    file.read_at(0, &mut raw).unwrap();
+    let pack = first_pack(&vfs);
+    let raw = read_file(&vfs, &pack);
     let piece = &manifest.bytes()[40_000..40_064];
     let at = raw.windows(64).rposition(|window| window == piece).unwrap();
     vfs.flip_bit(&pack, at as u64, 0);
@@ -430,7 +428,7 @@ fn a_corrupt_piece_of_a_manifest_is_not_used_again() {
 #[test]
 fn files_of_others_are_left_alone() {
     let vfs = MemVfs::new(0);
-    let _ = receive_one(&mut open(&vfs));
+    let _ = receive(&mut open(&vfs), &full_transfer(1, b"one")).unwrap();
     for name in ["README", "shop/notes.txt", "shop/zz.pack"] {
         vfs.create(name).unwrap();
     }
@@ -439,12 +437,6 @@ fn files_of_others_are_left_alone() {
     assert_eq!(store.report().foreign, ["README", "shop/notes.txt", "shop/zz.pack"]);
     assert_eq!(store.report().leftovers, ["shop/0000000000000099.tmp"]);
     assert_eq!(seqs(&store), [1]);
-}
-
-fn receive_one(store: &mut Store) -> hedgerow_replication::Durable {
-    let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", b"one")], &mut chunks);
-    receive(store, &encode(&one, None, &chunks)).unwrap()
 }
 
 #[test]

@@ -6,19 +6,19 @@ use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::{
     SEGMENT_PACKED_BYTES_MAX, SEGMENT_PLAIN_BYTES_MAX, SegmentId, TransferError, TransferHeader,
 };
-use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
+use hedgerow_replication::vfs::{Loss, MemVfs};
 use hedgerow_replication::{ChunkId, Receiver, Transfer};
 use hedgerow_testkit::{random_bytes, rounds};
 use proptest::prelude::*;
 
-use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
+use crate::common::{
+    CHUNK, SHOP, ckpt, content, encode, first_pack, full_transfer, open, path, receive, state,
+};
 
 /// A transfer of several segments.
 fn big() -> (Transfer, Vec<u8>) {
-    let mut chunks = MemChunks::default();
     let bytes = random_bytes(1, 2 << 20);
-    let state = state(1, &[("db", &bytes)], &mut chunks);
-    (encode(&state, None, &chunks), bytes)
+    (full_transfer(1, &bytes), bytes)
 }
 
 #[test]
@@ -72,9 +72,7 @@ fn after_a_crash_only_missing_segments_are_asked_for() {
 
 #[test]
 fn synced_progress_survives_a_power_loss() {
-    let mut chunks = MemChunks::default();
-    let state = state(1, &[("db", &random_bytes(1, 6 << 20))], &mut chunks);
-    let transfer = encode(&state, None, &chunks);
+    let transfer = full_transfer(1, &random_bytes(1, 6 << 20));
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
     let mut receiver = Receiver::open(&mut store, SHOP, transfer.header.bytes()).unwrap();
@@ -167,7 +165,7 @@ fn an_ancestor_whose_manifest_has_rotted_is_not_here_and_the_whole_state_is_take
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let _ = receive(&mut store, &encode(&first, None, &chunks)).unwrap();
-    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let pack = first_pack(&vfs);
     vfs.flip_bit(&pack, 8 + 36 + 3 + 36 + 20, 0); // head, chunk record, manifest record's head
     assert!(matches!(store.manifest(SHOP, first.ckpt), Err(StoreError::ManifestRotten { .. })));
     let delta = encode(&second, Some(&first), &chunks);
@@ -197,9 +195,7 @@ fn a_new_header_replaces_an_unfinished_transfer() {
     let mut store = open(&vfs);
     let mut receiver = Receiver::open(&mut store, SHOP, transfer.header.bytes()).unwrap();
     receiver.accept(1, &transfer.segments[1]).unwrap();
-    let mut chunks = MemChunks::default();
-    let second = state(2, &[("db", b"new")], &mut chunks);
-    let _ = receive(&mut store, &encode(&second, None, &chunks)).unwrap();
+    let _ = receive(&mut store, &full_transfer(2, b"new")).unwrap();
     assert!(store.unfinished(SHOP).unwrap().is_empty());
     assert!(vfs.used_bytes() < 2000, "{} bytes stay", vfs.used_bytes());
 }

@@ -10,16 +10,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use hedgerow_replication::SealedManifest;
 use hedgerow_replication::btrfs::{
     BtrfsError, Changes, IMAGE_BYTES_MIN, Image, Snapshots, Support, changes, subvolume, support,
 };
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
-use hedgerow_replication::{CaptureOptions, Layer, SealedManifest};
 use hedgerow_testkit::random_bytes;
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, ioctl_ficlone, renameat_with};
 
-use crate::common::{CHUNK, ckpt, path};
+use crate::common::{CHUNK, capture_options, ckpt, path};
 use crate::disk::{Disk, open};
 
 /// The kernel frees a loop device a moment after the last unmount.
@@ -258,17 +258,6 @@ fn changes_are_named_exactly() {
     assert!(changes(&old, &live).is_err(), "a folder that changes cannot be compared");
 }
 
-fn options(seq: u64) -> CaptureOptions<'static> {
-    CaptureOptions {
-        ckpt: ckpt(seq),
-        layer: Layer::Instance,
-        page_bytes: 4096,
-        now_ns: 0,
-        previous: None,
-        full: false,
-    }
-}
-
 #[test]
 fn only_what_was_written_is_read_and_copied() {
     let Some(disk) = Disk::new() else { return };
@@ -278,7 +267,7 @@ fn only_what_was_written_is_read_and_copied() {
     big.write_all_at(&random_bytes(1, 10 << 20), 0).unwrap();
     let mut chunks = MemChunks::default();
     let mut capture = |seq, before: Option<&SealedManifest>| {
-        let options = options(seq);
+        let options = capture_options(seq);
         active.take(options.ckpt).unwrap();
         let (state, report) = active.read(&options, before, &mut chunks).unwrap();
         standby.put(before, &state, &chunks, RestoreOptions::default()).unwrap();
@@ -324,7 +313,7 @@ fn board() {
             fs::write(active.live().join(name), seq.to_string()).unwrap();
         }
         active.take(ckpt(seq)).unwrap();
-        let state = active.read(&options(seq), last.as_ref(), &mut chunks).unwrap().0;
+        let state = active.read(&capture_options(seq), last.as_ref(), &mut chunks).unwrap().0;
         standby.put(last.as_ref(), &state, &chunks, RestoreOptions::default()).unwrap();
         active.begin_from(ckpt(seq)).unwrap();
         let kept = [ckpt(seq), ckpt(seq - 1)];

@@ -8,11 +8,11 @@ use std::process::{Child, Command, Stdio};
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
-use hedgerow_replication::{CaptureOptions, Layer, capture, restore};
+use hedgerow_replication::{CaptureOptions, capture, restore};
 use hedgerow_testkit::{has_programs, skip};
 use rustix::fs::XattrFlags;
 
-use crate::common::{MemoryDir, ckpt};
+use crate::common::{MemoryDir, capture_options};
 
 /// Mounts the disk for a normal user, as a desktop does, until its input ends.
 const MOUNT: &str = r#"
@@ -69,9 +69,7 @@ impl Drop for ExFat {
 /// Captures `live`, and restores the state to `target`.
 fn replace(live: &Path, target: &Path) -> Result<(), String> {
     let mut chunks = MemChunks::default();
-    let (ckpt, layer) = (ckpt(1), Layer::Instance);
-    let options =
-        CaptureOptions { ckpt, layer, page_bytes: 4096, now_ns: 0, previous: None, full: true };
+    let options = CaptureOptions { full: true, ..capture_options(1) };
     let captured = capture(live, &options, &mut chunks).unwrap();
     restore(&captured.manifest, &chunks, target, RestoreOptions::default())
         .map_err(|error| error.to_string())

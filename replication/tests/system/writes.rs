@@ -4,15 +4,15 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use hedgerow_replication::CaptureOptions;
 use hedgerow_replication::btrfs::{Snapshots, subvolume};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
-use hedgerow_replication::{CaptureOptions, Layer};
 use hedgerow_testkit::{Rng, Running};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::ckpt;
 use crate::common::writes::{STATES, assert_same, freeze, full_capture, now_ns, start};
+use crate::common::{capture_options, ckpt};
 use crate::disk::Disk;
 
 /// The active and its standby hold states as snapshots, and only what differs is read and written.
@@ -38,14 +38,7 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
         let real = full_capture(&active.live(), seq);
         kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
 
-        let options = CaptureOptions {
-            ckpt: ckpt(seq),
-            layer: Layer::Instance,
-            page_bytes: 4096,
-            now_ns: now_ns(),
-            previous: None,
-            full: false,
-        };
+        let options = CaptureOptions { now_ns: now_ns(), ..capture_options(seq) };
         let (state, _) = active.read(&options, last.as_ref(), &mut chunks).unwrap();
         assert_same(&state, &real, &format!("state {seq}"));
         standby.put(last.as_ref(), &state, &chunks, RestoreOptions::default()).unwrap();

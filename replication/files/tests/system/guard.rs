@@ -121,11 +121,7 @@ fn emptying_a_large_file_copies_nothing_and_keeps_its_handles() {
 
         assert_eq!(capture(&served, &guard, &mut volume, seq + 1), []);
         for (seq, bytes) in [(seq, &old[..]), (seq + 1, b"newer")] {
-            let state = &volume.kept()[&id(seq)];
-            let number = state.resolve(b"log").unwrap().unwrap();
-            for (index, chunk) in (0..).zip(bytes.chunks(16 << 10)) {
-                assert!(volume.read(state, Slot::new(number, index)).unwrap() == chunk);
-            }
+            assert_kept(&volume, seq, b"log", bytes);
         }
     }
     rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
@@ -157,15 +153,21 @@ fn a_trial_is_refused_each_change_that_would_cost_the_old_data() {
         fs::remove_file(top.join("filler")).unwrap();
 
         assert_eq!(capture(&served, &guard, &mut volume, 3), []);
-        let state = &volume.kept()[&id(2)];
-        let number = state.resolve(b"db").unwrap().unwrap();
-        for (index, chunk) in (0..).zip(old.chunks(16 << 10)) {
-            assert!(volume.read(state, Slot::new(number, index)).unwrap() == chunk);
-        }
+        assert_kept(&volume, 2, b"db", &old);
 
         trial::end(&guard).unwrap();
         fs::write(served.path("db"), "the present data comes first again").unwrap();
         rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
+    }
+}
+
+/// Asserts that the file `name` has these bytes in the kept state `seq`.
+#[track_caller]
+fn assert_kept(volume: &Volume, seq: u64, name: &[u8], bytes: &[u8]) {
+    let state = &volume.kept()[&id(seq)];
+    let number = state.resolve(name).unwrap().unwrap();
+    for (index, chunk) in (0..).zip(bytes.chunks(16 << 10)) {
+        assert!(volume.read(state, Slot::new(number, index)).unwrap() == chunk);
     }
 }
 
