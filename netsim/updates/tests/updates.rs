@@ -389,6 +389,14 @@ fn release_as(world: &mut World, version: u64, kind: Kind, path: &str) {
     world.run(30_000);
 }
 
+/// Releases a service as version 1, with a rollout that continues after a board has failed.
+fn release_service_despite_failures(world: &mut World) {
+    add_as(world, 1, Kind::Service, "app.toml");
+    world.publisher.change(1, |release| release.rollout.abort_percent = 100);
+    world.push();
+    world.run(30_000);
+}
+
 fn commits(world: &World, at: usize) -> Vec<u64> {
     let history = world.boards[at].slots.history.iter();
     history.filter(|it| it.2 == Step::Commit).map(|it| it.1).collect()
@@ -426,10 +434,7 @@ fn a_removal_and_another_kind_in_one_push_still_remove_the_service_first() {
     for kind in [Kind::File, Kind::Everywhere] {
         let mut world = World::new(1, 2);
         world.boards[0].slots.unhealthy.insert(1);
-        add_as(&mut world, 1, Kind::Service, "app.toml");
-        world.publisher.change(1, |it| it.rollout.abort_percent = 100);
-        world.push();
-        world.run(30_000);
+        release_service_despite_failures(&mut world);
         // Only board 1 has the service, and it receives the push late.
         world.network.delay_ms = 3_000;
         add_as(&mut world, 2, Kind::Service, "");
@@ -447,10 +452,7 @@ fn only_a_board_that_has_a_service_removes_it() {
     for at in [0, 2] {
         world.boards[at].slots.unhealthy.insert(1);
     }
-    add_as(&mut world, 1, Kind::Service, "app.toml");
-    world.publisher.change(1, |it| it.rollout.abort_percent = 100);
-    world.push();
-    world.run(30_000);
+    release_service_despite_failures(&mut world);
     release_as(&mut world, 2, Kind::Service, "");
     assert_eq!(world.versions(), [0, 2, 0]);
     assert!(world.boards[1].slots.orders.contains(&2));
