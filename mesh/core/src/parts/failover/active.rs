@@ -9,6 +9,7 @@
 //! - `assignment`: the state of one instance.
 //! - [`renewal`]: asks for leases.
 //! - `serving`: announces where the service can be reached.
+//! - `hosting`: tells the `copies` part what to capture, and which boards must confirm it.
 //! - [`handover`]: gives the epoch up, for a planned move or because the service does not start.
 //! - `giving_way`: lets the standby take over from a board with a sick disk.
 //! - `delays`: whether this board or a target delays the copies.
@@ -27,6 +28,7 @@ mod delays;
 mod fsyncs;
 mod giving_way;
 pub mod handover;
+mod hosting;
 pub(super) mod jobs;
 mod pause;
 mod peak;
@@ -59,7 +61,6 @@ use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, OnIsolation, PORTS_MAX, Restart, ServiceSpec};
 use crate::state::holdings::INSTANCES_MAX;
-use crate::state::hosting::Hosting;
 use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::record::Name;
@@ -726,49 +727,6 @@ impl Failover {
     /// Whether an instance has its stop signal, and may still save its data.
     pub(crate) fn is_saving(&self, now: Time) -> bool {
         self.assignments.values().any(|active| active.is_saving(now))
-    }
-
-    /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
-    pub(super) fn notify_copies(&mut self, instance: &Instance) {
-        let proven = self.assignments.get(instance).filter(|active| active.proof == Proof::Settled);
-        let Some(assignment) = proven else { return };
-        let row = &assignment.row;
-
-        // Both boards must confirm from the moment when both hold everything, even while the switch is still
-        // being persisted: otherwise an acknowledged write might be on the former standby alone. If that
-        // standby was not ready, nothing is acknowledged before the switch is durable: after a power cut,
-        // nothing would show that there were acknowledged writes.
-        let recording = row.ready && assignment.is_recording_switch(row.revision);
-        let switches = assignment.is_switching() || recording;
-        let required = if switches {
-            row.standby.into_iter().chain(row.fill).collect()
-        } else {
-            row.standby.filter(|_| row.ready).into_iter().collect()
-        };
-
-        let offers_base = assignment.data.only_base_state_left
-            || assignment.cannot_begin()
-            || assignment.is_stopped()
-            || assignment.handover.is_some();
-        let is_base_complete = assignment.has_base_only() && !assignment.base_lacks_tail();
-        // A trial is not captured, so that no board gets a state with a half-finished migration.
-        let runs = assignment.run == Run::Running && !assignment.trial.is_pending();
-
-        let hosting = Hosting {
-            epoch: row.epoch,
-            spec: row.spec,
-            base: (offers_base && is_base_complete).then_some(row.base),
-            targets: row.targets().collect(),
-            successor: row.fill.filter(|_| row.ready && !switches),
-            required,
-            restoring: assignment.data.restoring.map(|(at, _)| at),
-            runs: runs || assignment.rests(),
-            rests: assignment.rests(),
-            began_is_durable: assignment.data.began == assignment.durable.began,
-            resumed: assignment.data.resumed,
-            log: assignment.hosted_log(),
-        };
-        self.notices.push(Notice::Hosting(instance.clone(), hosting));
     }
 }
 
