@@ -136,9 +136,11 @@ impl Failover {
         let keeps_running = ctx.specs.get(&assignment.row.spec).is_some_and(|spec| {
             spec.on_isolation == OnIsolation::KeepRunning && spec.state.is_some()
         });
-        let (old, new) = (assignment.row.epoch, row.epoch);
+        // An active without a standby extends its own lease (rule `sole-board-runs-on`).
         let was_sole = assignment.lease.until() > ctx.now && row.active != assignment.row.active;
-        if !ran_alone || !(keeps_running || was_sole) || new <= old {
+        let may_still_write = ran_alone && (keeps_running || was_sole);
+        let (old, new) = (assignment.row.epoch, row.epoch);
+        if !may_still_write || new <= old {
             return;
         }
 
@@ -177,7 +179,8 @@ impl Failover {
     fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
         let instance = row.instance();
         let row = self.with_known_origin(row);
-        let (ran, now) = (self.found.remove(&instance), ctx.now);
+        let now = ctx.now;
+        let found_running = self.found.remove(&instance);
         let known = self.assignments.get(&instance).map(|assignment| assignment.row.clone());
         if known.as_ref().is_some_and(|known| known.age() >= row.age()) {
             return false;
@@ -193,6 +196,7 @@ impl Failover {
             record_recovery(ctx, &row);
         }
 
+        // These steps compare the new row with the old one, which the assignment still holds.
         let entry = self.assignments.entry(instance.clone());
         let assignment = entry.or_insert_with(|| Assignment::new(row.clone(), now));
         let is_new_order = known.as_ref().is_some_and(|known| known.spec != row.spec);
@@ -214,9 +218,11 @@ impl Failover {
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
 
+        // A service is frozen for its last capture before a handover, a stop or a trial. The row may cancel each of them.
         let was_stopped = assignment.row.retiring && !row.retiring;
         let thaws = cancel_handover(assignment, &row) || was_stopped || was_saving;
 
+        // The new row takes effect. The next renewal and the next claim are due at once.
         assignment.count_replaced_targets(ctx, &row);
         assignment.row = row;
         assignment.follow_protection(ctx, known.as_ref());
@@ -224,13 +230,14 @@ impl Failover {
         assignment.plan_trial(ctx);
         (assignment.learnt, assignment.lease.renew_at, assignment.claim_at) = (now, now, now);
 
-        let stops =
-            assignment.has_shim() && (is_new_epoch || is_new_order || assignment.row.retiring);
+        // What remains is to make the process match the row.
+        let is_process_outdated = is_new_epoch || is_new_order || assignment.row.retiring;
+        let stops = assignment.has_shim() && is_process_outdated;
         if let Some(epoch) = self.ending.remove(&instance) {
             // The instance was here before, and has not ended yet. The next start must wait for that.
             (assignment.run, assignment.workload.epoch) = (Run::Stopping, epoch);
         }
-        if let Some(FoundRunning { found, exit }) = ran {
+        if let Some(FoundRunning { found, exit }) = found_running {
             self.adopt(ctx, instance.clone(), found);
             if let Some(exit) = exit {
                 self.on_ended(ctx, &instance, exit);
@@ -288,7 +295,8 @@ impl Failover {
         }
 
         let has_failed = matches!(assignment.trial, Trial::Failed { .. });
-        if assignment.row.epoch != found.epoch || !assignment.should_run() || has_failed {
+        let is_wanted = assignment.row.epoch == found.epoch && assignment.should_run();
+        if !is_wanted || has_failed {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance, kill: true });
             return;
@@ -314,6 +322,7 @@ impl Failover {
             return self.notify_copies(&instance);
         }
 
+        // The process is the one that the row wants, so it counts as started and serving.
         spec.into_iter().for_each(|spec| assignment.log.follow(spec));
         assignment.skip_trial(ctx);
         assignment.run = Run::Running;
@@ -350,7 +359,7 @@ impl Failover {
     /// Starts an instance if it has a lease, a state and a specification, and no other board may run it.
     pub(super) fn start_if_allowed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let bound_to = self.promised_to(ctx, instance);
-        let silent = ctx.now < self.restart_wait_until;
+        let may_have_forgotten = ctx.now < self.restart_wait_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
 
         // Rule `epoch-durable-first`.
@@ -367,8 +376,9 @@ impl Failover {
         // now), and an epoch under which the service has run here already. A promise to an earlier active still binds,
         // because that board has not reported its stop.
         let resumes = assignment.data.began == Some(assignment.row.epoch);
-        let bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
-        if !resumes && (bound || (silent && !assignment.row.released)) {
+        let is_bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
+        let votes_against = is_bound || (may_have_forgotten && !assignment.row.released);
+        if votes_against && !resumes {
             return;
         }
 
@@ -389,15 +399,20 @@ impl Failover {
         }
 
         // A job starts only to prepare its order, or for a run that it has claimed.
-        let phase = spec.later.job.as_ref().map(|_| assignment.job.next_phase(&hash, ctx.now));
-        let Some(phase) = phase.unwrap_or(Some(Phase::Idle)) else { return };
+        let phase = match spec.later.job {
+            Some(_) => assignment.job.next_phase(&hash, ctx.now),
+            None => Some(Phase::Idle),
+        };
+        let Some(phase) = phase else { return };
+
         let spec = Box::new(spec.clone());
         if self.waits_for_trial(ctx, instance) {
             return;
         }
-        if phase != Phase::Preparing || !self.refuses_job(ctx, instance) {
-            self.start(ctx, instance, spec, phase);
+        if phase == Phase::Preparing && self.refuses_job(ctx, instance) {
+            return;
         }
+        self.start(ctx, instance, spec, phase);
     }
 
     /// Starts an instance that may start, unless its state is lost.
@@ -410,31 +425,7 @@ impl Failover {
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         assignment.log.follow(&spec);
-        let resumes = assignment.data.began == Some(assignment.row.epoch);
-        // A service that commits relies on copies, not on its own syncs.
-        let commits = spec.replicate.commit == Commit::Standby;
-
-        let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
-            (false, _) => Begin::Empty { anew: false },
-            // This board captured states, and has none now, while the standby has a copy: the store of this
-            // board is lost. So nothing shows whether the folder still has every acknowledged write.
-            (true, None) if resumes && commits && assignment.has_acknowledged() => {
-                assignment.lost = true;
-                return;
-            }
-            (true, own) if resumes => Begin::GoOn { after_power_cut: own.filter(|_| commits) },
-            (true, Some(id)) => Begin::From(id),
-            // The driver fetches the state that an operator has uploaded (rule `given-state-or-no-start`).
-            (true, None) if assignment.row.base.is_given() => return,
-            // Only the very first epoch may begin with nothing.
-            (true, None) if assignment.row.is_first() => {
-                Begin::Empty { anew: !assignment.row.released }
-            }
-            (true, None) => {
-                assignment.lost = true;
-                return;
-            }
-        };
+        let Some(begin) = assignment.choose_begin(ctx, &spec) else { return };
 
         assignment.run = Run::Starting;
         assignment.workload.epoch = assignment.row.epoch;
@@ -459,15 +450,12 @@ impl Failover {
 
     /// Continues with the instances that waited for this specification.
     pub(super) fn start_what_waits_for(&mut self, ctx: &mut CallContext<'_>, hash: &SpecHash) {
-        for assignment in self.assignments.values_mut().filter(|waiting| waiting.row.spec == *hash)
-        {
+        for assignment in self.assignments.values_mut().filter(|known| known.row.spec == *hash) {
             assignment.plan_trial(ctx);
         }
 
-        let waiting = self
-            .assignments
-            .iter()
-            .filter(|(_, assignment)| assignment.row.spec == *hash && assignment.run == Run::Idle);
+        let is_waiting = |known: &Assignment| known.row.spec == *hash && known.run == Run::Idle;
+        let waiting = self.assignments.iter().filter(|(_, known)| is_waiting(known));
         let waiting: Vec<Instance> = waiting.map(|(instance, _)| instance.clone()).collect();
         for instance in waiting {
             self.notify_copies(&instance);
@@ -596,6 +584,7 @@ impl Failover {
             ports.is_some() && assignment.has_shim() && assignment.pass_trial(ctx, ports);
         let ports = ports.filter(|_| !is_passing);
 
+        // An instance that was first reported without ports can be reached now.
         let is_ready_now =
             assignment.run == Run::Running && !assignment.workload.serves && ports.is_some();
         if is_ready_now {
@@ -645,9 +634,10 @@ impl Failover {
         assignment.data.capture_fault.clear();
         assignment.workload.finishes_clients = false;
         assignment.workload.containers = Default::default();
+
         // After several failures, an older state may take the place of the folder.
-        assignment.failures.count +=
-            u32::from(matches!(exit, Exit::Failed { .. }) && !exit.is_refused_update());
+        let has_failed = matches!(exit, Exit::Failed { .. }) && !exit.is_refused_update();
+        assignment.failures.count += u32::from(has_failed);
         assignment.last_exit = Some(exit.clone());
 
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
@@ -727,6 +717,39 @@ impl Failover {
     /// Whether an instance has its stop signal, and may still save its data.
     pub(crate) fn is_saving(&self, now: Time) -> bool {
         self.assignments.values().any(|active| active.is_saving(now))
+    }
+}
+
+impl Assignment {
+    /// Chooses the data with which an instance begins. `None`: it cannot start, because its state has not arrived yet
+    /// or is lost. A lost state is recorded in the assignment.
+    fn choose_begin(&mut self, ctx: &CallContext<'_>, spec: &ServiceSpec) -> Option<Begin> {
+        if spec.state.is_none() {
+            return Some(Begin::Empty { anew: false });
+        }
+
+        let resumes = self.data.began == Some(self.row.epoch);
+        // A service that commits relies on copies, not on its own syncs.
+        let commits = spec.replicate.commit == Commit::Standby;
+
+        match ctx.holdings.start_of(&self.row) {
+            // This board captured states, and has none now, while the standby has a copy: the store of this
+            // board is lost. So nothing shows whether the folder still has every acknowledged write.
+            None if resumes && commits && self.has_acknowledged() => {
+                self.lost = true;
+                None
+            }
+            own if resumes => Some(Begin::GoOn { after_power_cut: own.filter(|_| commits) }),
+            Some(id) => Some(Begin::From(id)),
+            // The driver fetches the state that an operator has uploaded (rule `given-state-or-no-start`).
+            None if self.row.base.is_given() => None,
+            // Only the very first epoch may begin with nothing.
+            None if self.row.is_first() => Some(Begin::Empty { anew: !self.row.released }),
+            None => {
+                self.lost = true;
+                None
+            }
+        }
     }
 }
 
