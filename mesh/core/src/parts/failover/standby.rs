@@ -151,7 +151,9 @@ impl Failover {
         // A copy that went back in time counts only if the active has lost its own (rule `old-standby-is-not-ready`).
         let own =
             ctx.holdings.take_from(row).filter(|_| row.lost || !ctx.holdings.is_outdated(row));
+        // A service without a state needs no copy. The default value names no state.
         let from = if ctx.has_state(row) { own } else { Some(CheckpointId::default()) };
+
         let active_may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
         // With a failed disk, this board could neither start the service nor pass it on, and the active may come back.
         let waits = (is_unable && active_may_return) || ctx.has_failed_disk(&ctx.me.id());

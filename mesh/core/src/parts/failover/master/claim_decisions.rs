@@ -16,7 +16,7 @@ use crate::parts::failover::{AuthoritySnapshot, Failover, FutureStandby, Notice,
 use crate::state::change::{Change, ChangeOf};
 use crate::state::order_id::{OrderId, has_capacity};
 use crate::state::power::PowerRecord;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::{CheckpointId, Generation, Row};
 use crate::wire::failover::{Claim, Claimed};
 
 /// How often a master scans for rows without a standby. It also scans whenever the table changes.
@@ -50,45 +50,69 @@ impl Failover {
             return;
         }
 
+        let changed = self.judge_claim(ctx, snapshot, &row, from, claim.claim, generation);
+        let Some(changed) = changed.filter(|changed| *changed != row) else { return };
+
+        // If the change completes an order, the table records it, so that the order is not carried out twice.
+        let unix = ctx.time.for_orders(ctx.now);
+        let can_record = ctx.table().is_some_and(|table| has_capacity(&table.orders, unix));
+        let order = self.order_queue.order_behind(&row, &changed).filter(|_| can_record);
+        self.change_by(order, &row, Some(changed));
+    }
+
+    /// The row as a claim about its present revision would change it. `None`: the claim is refused, or its change is
+    /// requested here already.
+    fn judge_claim(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        from: NodeId,
+        claim: Claimed,
+        generation: Generation,
+    ) -> Option<Row> {
         // A new epoch is above the one that it follows, and above all epochs of earlier generations.
         let epoch = row.next_epoch(generation);
         let next = Row { epoch, fill: None, released: false, able: None, ..row.clone() };
-        let changed = match claim.claim {
+
+        match claim {
             // A lease of an earlier master may still run (rule `heir-inherits-promises`). The board repeats its claim.
             Claimed::Take { .. } | Claimed::Recover(_) if snapshot.inherits => None,
-            Claimed::Take { from: base } => self.judge_take(ctx, snapshot, &row, from, base, next),
+            Claimed::Take { from: base } => self.judge_take(ctx, snapshot, row, from, base, next),
             Claimed::Recover(base) => self.judge_recovery(from, next, base),
             Claimed::Stopped => {
-                let has_ended = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
+                let has_ended = from == row.active || self.is_unbound(ctx, snapshot, row, from);
                 if row.removing && has_ended {
-                    self.change(&row, None);
+                    self.change(row, None);
                 }
                 None
             }
-            Claimed::Able(able) => self.judge_ability(ctx, snapshot, &row, from, able),
+            Claimed::Able(able) => self.judge_ability(ctx, snapshot, row, from, able),
             // Only the active makes the claims below.
             _ if row.active != from => {
-                return ctx.misbehaved(from, "a claim for an instance that it does not run");
+                ctx.misbehaved(from, "a claim for an instance that it does not run");
+                None
             }
-            Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, to, last)),
-            Claimed::Revert(old) => trial::revert(ctx, &row, next, old),
+            Claimed::Release { to, last } => Some(self.judge_release(ctx, row, next, to, last)),
+            Claimed::Revert(old) => trial::revert(ctx, row, next, old),
             Claimed::Restore(base) => Some(row.restored(generation, base)),
             Claimed::NeedStandby if row.fill.is_none() => {
-                let next_standby = self.choose(ctx, snapshot, &row);
+                let next_standby = self.choose(ctx, snapshot, row);
                 next_standby.map(|node| Row { fill: Some(node), ..row.clone() })
             }
             Claimed::AbortFill => {
-                self.skip_if_unusable(ctx, &row, row.fill);
+                self.skip_if_unusable(ctx, row, row.fill);
                 Some(Row { fill: None, ..row.clone() })
             }
-            Claimed::Filled if row.fill.is_some() => Some(self.decide_switch(ctx, &row)),
+            Claimed::Filled if row.fill.is_some() => Some(self.decide_switch(ctx, row)),
             // The active has given its standby up. That holds even if the reason has gone since.
             Claimed::Filled => Some(Row { standby: None, ready: false, able: None, ..row.clone() }),
             Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
             Claimed::Unready => {
                 // Also if nothing changes: a claim `Ready` for this revision may still be in transit (rule
                 // `unready-ends-claims`).
-                return self.change(&row, Some(Row { ready: false, ..row.clone() }));
+                self.change(row, Some(Row { ready: false, ..row.clone() }));
+                None
             }
             // The standby may take over with its newest complete state, ready or not (rule
             // `lost-state-is-told`).
@@ -99,15 +123,9 @@ impl Failover {
             {
                 Some(Row { base, ready: false, ..row.clone() })
             }
-            Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, &row),
+            Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, row),
             Claimed::NeedStandby | Claimed::NeedAnother | Claimed::Begins(_) => None,
-        };
-
-        let Some(changed) = changed.filter(|changed| *changed != row) else { return };
-        let unix = ctx.time.for_orders(ctx.now);
-        let can_record = ctx.table().is_some_and(|table| has_capacity(&table.orders, unix));
-        let order = self.order_queue.order_behind(&row, &changed).filter(|_| can_record);
-        self.change_by(order, &row, Some(changed));
+        }
     }
 
     /// Whether no process of an instance can run any more, whatever its active reports. The standby `by` must report
@@ -226,6 +244,7 @@ impl Failover {
             self.skip_with_backoff(ctx, row, row.active, SkipReason::Failed);
         }
 
+        // The default value of `last` names no state. A blank instance has never had one.
         let is_blank = row.is_first() && !row.ready && last == CheckpointId::default();
         // The next epoch must not begin with a state that is older than the base of the row.
         let base = last.max(row.base);
@@ -334,22 +353,25 @@ impl Failover {
             self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
         }
 
+        // A future standby is optional if the present standby is good enough.
         let optional = self.future_standby_of(row).is_some_and(|known| known.optional);
         if row.standby == Some(from) {
             // The standby is able now: the board that was to replace it is not needed.
-            let drops = optional && able && row.able == Some(false);
-            let next_standby = row.fill.filter(|_| !drops);
+            let has_become_able = able && row.able == Some(false);
+            let next_standby = row.fill.filter(|_| !(optional && has_become_able));
             return Some(Row { able: Some(able), fill: next_standby, ..row.clone() });
         }
 
+        // The report comes from the future standby.
         let next_standby = FutureStandby { node: from, optional, able: Some(able) };
         self.future_standbys.insert(row.instance(), next_standby);
+
         // If there is no other board, one that only keeps the state is better than none.
         // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
         let is_resting = |standby| ctx.table().is_some_and(|table| table.is_resting(&standby));
-        let optional = optional || row.standby.is_some_and(is_resting);
-        let drops =
-            !able && (optional || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
+        let standby_may_stay = optional || row.standby.is_some_and(is_resting);
+        let drops = !able
+            && (standby_may_stay || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
         drops.then(|| Row { fill: None, ..row.clone() })
     }
 

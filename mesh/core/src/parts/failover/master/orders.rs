@@ -12,6 +12,7 @@ use self::queue::{Answer, InFlight, ORDER_TIMEOUT, Open, Stage};
 pub(in crate::parts::failover) use self::queue::{
     Done, FORWARDED_TIMEOUT, Forwarded, OrderQueue, Progress, Requester,
 };
+use super::claim_decisions::NO_REQUEST;
 use super::forget::{all_can_forget, may_forget};
 use super::order_decisions::{
     decide_drain, decide_job_run, decide_route, decide_rows, executor_of, is_forwarded,
@@ -96,6 +97,8 @@ fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
 /// An order that some board of the mesh could not read is refused.
 fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> Answer {
     ctx.check_extensions(order, signed)?;
+
+    // The name that a refusal shows, and the wire version that every member must speak.
     let power = Text::capped("power");
     let (service, wire) = match &order.action {
         // An older master would let the service begin empty.
@@ -120,29 +123,35 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
     Err(CommandError::UpdateFirst(service.to_string(), too_old))
 }
 
-/// The change of the table that an action asks for. `hash` names its order.
+/// The change of the table that an action asks for. `hash` names its order. `Ok(None)`: the search for boards is
+/// still in progress, so the caller must ask again.
 fn change_for(
     ctx: &mut CallContext<'_>,
     basis: Basis<'_>,
     action: &Action,
     hash: SpecHash,
 ) -> Searched {
-    match action {
-        Action::Run(spec) => decide_run(ctx, basis, spec, hash),
-        Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
-        Action::Start(name) => decide_start(ctx, basis, name).map(Some),
-        Action::Stop(name) => {
-            decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
-        }
-        Action::Remove { service, force } => decide_rows(ctx, service, |row| {
-            (!force).then_some(Row { retiring: true, removing: true, ..row })
-        })
-        .map(Some),
-        Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
-        Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
-        Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy).map(Some),
-        Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
-        Action::Forget { node, .. } => Ok(Some(ChangeOf::Drain { node: *node, drained: false })),
+    // A retiring row stops its instance. A row that is also removing is deleted when no process of it can run any more
+    // (rule `stopped-before-removed`).
+    let stop_and_remove = |row: Row| Some(Row { retiring: true, removing: true, ..row });
+
+    let change = match action {
+        // Only these two search for boards in several steps.
+        Action::Run(spec) => return decide_run(ctx, basis, spec, hash),
+        Action::Scale { service, count } => return decide_scale(ctx, basis, service, *count),
+
+        Action::Start(name) => decide_start(ctx, basis, name),
+        Action::Stop(name) => decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })),
+        Action::Remove { service, force: false } => decide_rows(ctx, service, stop_and_remove),
+        // The rows are deleted at once, although their instances may still run.
+        Action::Remove { service, force: true } => decide_rows(ctx, service, |_| None),
+        Action::RunJob(name) => decide_job_run(ctx, name),
+        Action::Route { service, steering } => decide_route(ctx, service, steering),
+        Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy),
+        Action::Drain { node, drained } => decide_drain(ctx, *node, *drained),
+        // The table only drops the board from its drained boards. `store_and_decide` has told the members to forget it.
+        Action::Forget { node, .. } => Ok(ChangeOf::Drain { node: *node, drained: false }),
+
         // The board that carries out such an order gets it from `pass`.
         Action::Move(_)
         | Action::MoveTo { .. }
@@ -151,7 +160,8 @@ fn change_for(
         | Action::Recover { .. }
         | Action::Power { .. }
         | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
-    }
+    };
+    change.map(Some)
 }
 
 impl Failover {
@@ -323,6 +333,7 @@ impl Failover {
             self.order_queue.return_new_versions(ctx);
         }
 
+        // Messages may get lost, so each open order repeats its present step.
         if ctx.now >= self.order_queue.retry_at {
             self.order_queue.retry_at = ctx.now + ORDER_RETRY;
             self.forward_again(ctx, snapshot);
@@ -400,6 +411,7 @@ impl Failover {
             return send_answer(ctx, requester, Ok(()));
         }
 
+        // A `run` comes here only if its new version is tried on the standby. See `decide`.
         let is_trial = matches!(order.action, Action::Run(_));
         let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
         let passed = Forwarded { done, ..passed };
@@ -407,15 +419,15 @@ impl Failover {
         // The target of a move must first become the standby.
         let is_due = !matches!(passed.done, Done::MovedTo(_));
 
-        let mut seq = u64::default();
-        if matches!(order.action, Action::Checkpoint(_)) {
+        let seq = if matches!(order.action, Action::Checkpoint(_)) {
+            // The operator does not wait for the checkpoint, so the order does not stay open.
             send_answer(ctx, requester, Ok(()));
+            NO_REQUEST
         } else {
             let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
-            let stage =
-                Stage::WithBoard(InFlight { passed, order, signed, was_named: false, is_due });
-            seq = self.order_queue.open(ctx, requester, stage);
-        }
+            let in_flight = InFlight { passed, order, signed, was_named: false, is_due };
+            self.order_queue.open(ctx, requester, Stage::WithBoard(in_flight))
+        };
 
         if !is_due {
             self.prepare_move_target(ctx, snapshot, seq);
@@ -464,6 +476,7 @@ impl Failover {
 
         let mut was_named = in_flight.was_named;
         let progress = match self.make_standby(ctx, snapshot, row, to, &mut was_named) {
+            // The active can hand over now, so `forward_again` gives it the order.
             Ok(true) => Progress::Silent,
             Ok(false) => Progress::Working,
             Err(error) => Progress::Failed(error),
