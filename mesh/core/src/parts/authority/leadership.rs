@@ -133,6 +133,7 @@ impl Leadership {
 
     /// Chooses the times of the next heartbeats: those of the slowest voter, or the longest if one is late.
     fn adapt(&mut self, table: &Table, preset: Preset, now: Time) -> Preset {
+        // A voter is late if it has answered neither of the last two heartbeats.
         let recent = now - preset.for_lease(self.asked).heartbeat * 2;
         let voters = self.peers.iter_mut().filter(|(node, _)| table.voters.contains(node));
         let voter_times = voters.map(|(_, peer)| {
@@ -142,6 +143,8 @@ impl Leadership {
             }
             peer.delays.times(preset, now)
         });
+
+        // While the voters change, the preset applies, which has the longest times.
         let slowest = voter_times.max_by_key(|times| times.lease);
         let needed = slowest.filter(|_| table.incoming.is_none()).unwrap_or(preset);
 
@@ -326,23 +329,23 @@ impl Authority {
         Signatures::capped(voters.filter_map(|node| Some((node, signature(&node)?))))
     }
 
-    /// Checks whether a majority has the newest table, so that it is chosen.
+    /// Checks whether a majority has the newest table, so that it is chosen. If so, announces it and proposes the next.
     pub(super) fn count_acks(&mut self, ctx: &mut CallContext<'_>) {
-        let me = ctx.me.id();
         let version = self.table.version;
         let Role::Leader(leadership) = &self.role else { return };
         if self.committed >= version {
             return;
         }
 
-        let signing = can_sign(ctx.members, &me);
+        // A voter must have the table on its disk. It must also have signed it, if it and the master can sign.
+        let me = ctx.me.id();
         let confirmation = Confirmation::of(&self.table, me, ctx.members);
         let has_confirmed = |node: &NodeId| {
             if *node == me {
                 return self.durable >= version;
             }
             let peer = leadership.peer(node);
-            let must_sign = signing && can_sign(ctx.members, node);
+            let must_sign = can_sign(ctx.members, &me) && can_sign(ctx.members, node);
             peer.durable >= version && (!must_sign || peer.signature(&confirmation).is_some())
         };
         if !self.table.is_majority(has_confirmed) {
@@ -357,15 +360,8 @@ impl Authority {
             voters: u16::try_from(self.table.voters.len()).unwrap_or(u16::MAX),
         });
 
-        let announcement = Announcement { master: me, table: self.table.clone() };
-        let announced = if signing {
-            let by = self.signatures(ctx, &confirmation);
-            SignedTable { announcement, open: confirmation.open, by }
-        } else {
-            announcement.into()
-        };
-
         // The signed table that authorizes the next voters must be durable before the first table of these voters.
+        let announced = self.signed_table(ctx, &confirmation);
         ctx.follow(&announced);
         self.announcement = Some(announced);
         self.settle_changes();
@@ -376,6 +372,17 @@ impl Authority {
         }
         self.finish_voter_change(ctx);
         self.propose_waiting(ctx);
+    }
+
+    /// The chosen table as it is announced to all boards: with the signatures of its voters, if this master can sign.
+    fn signed_table(&self, ctx: &CallContext<'_>, confirmation: &Confirmation) -> SignedTable {
+        let announcement = Announcement { master: ctx.me.id(), table: self.table.clone() };
+        if !can_sign(ctx.members, &announcement.master) {
+            return announcement.into();
+        }
+
+        let by = self.signatures(ctx, confirmation);
+        SignedTable { announcement, open: confirmation.open, by }
     }
 
     /// Makes a new version of the table and sends it. Only one version is in transit at a time.

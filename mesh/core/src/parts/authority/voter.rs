@@ -100,6 +100,7 @@ impl Authority {
             return;
         }
 
+        // Each forced recovery begins a new generation. Terms are compared only within one generation.
         let generation = self.table.version.generation;
         if !self.table.voters.is_empty() && app.generation != generation {
             // A master of an earlier generation learns by gossip that its mesh was recovered by force. A
@@ -129,6 +130,7 @@ impl Authority {
             return;
         }
 
+        // The sender is the master of this term. This voter promises to elect no other one during the lease.
         self.master = Some(from);
         self.master_due = ctx.now + lease / 4;
         self.promise.extend(ctx.now, lease);
@@ -144,21 +146,25 @@ impl Authority {
         }
 
         // After a restart this voter may have forgotten a promise to another master. Until that promise is
-        // over, its answer must not count for a lease.
+        // over, its answer must not count for a lease. The value 0 confirms none.
         let sent = if ctx.now < self.restart_wait_until { 0 } else { app.sent };
-        if self.stored.term < self.term || self.stored.lease_ms < app.lease_ms {
+        self.answer_heartbeat(ctx, PendingAck { to: from, sent, lease_ms: app.lease_ms });
+    }
+
+    /// Sends the answer to a heartbeat, at once or when its promise is durable.
+    fn answer_heartbeat(&mut self, ctx: &mut CallContext<'_>, ack: PendingAck) {
+        if self.stored.term < self.term || self.stored.lease_ms < ack.lease_ms {
             // The first heartbeat of a term, or a longer lease than ever before. A restart must not forget
             // either, so the answer waits for the disk.
-            let is_writing = self.pending_ack.is_some();
-            self.pending_ack = Some(PendingAck { to: from, sent, lease_ms: app.lease_ms });
+            let is_writing = self.pending_ack.replace(ack).is_some();
             if !is_writing {
-                self.persist_term(ctx, app.lease_ms);
+                self.persist_term(ctx, ack.lease_ms);
             }
             return;
         }
 
         self.want_specs(ctx);
-        self.confirm(ctx, from, sent);
+        self.confirm(ctx, ack.to, ack.sent);
     }
 
     /// A term, perhaps with a vote, is durable. Sends the answer that waited for it.
@@ -176,6 +182,7 @@ impl Authority {
             return self.confirm(ctx, pending_ack.to, pending_ack.sent);
         }
 
+        // No heartbeat has waited for this write, so a vote may have.
         let Some(candidate) = stored.vote.filter(|vote| Some(*vote) == self.vote) else { return };
         if candidate == ctx.me.id() {
             self.on_own_vote(ctx);
