@@ -25,6 +25,7 @@ pub struct Writer {
     last_cut: Option<CkptId>,
 }
 
+/// The segment that takes new records. A segment is the file with the changes between two states.
 #[derive(Debug)]
 struct Open {
     file: File,
@@ -87,28 +88,23 @@ impl Writer {
     /// [`Touched`](super::Touched).
     pub fn cut(&mut self, id: CkptId) {
         // The log is broken from here on, until the new segment is open.
+        let previous = self.open.take();
+
         let is_state = id.epoch != 0;
-        let before = self.open.take().filter(|_| is_state);
         if is_state && self.last_cut.is_some_and(|last| id <= last) {
             return;
         }
         self.last_cut = self.last_cut.max(Some(id));
 
         if !is_state {
-            // Captures that fail repeatedly must not fill the disk.
+            drop(previous);
+            // Captures that fail repeatedly must not fill the disk, so all segments of epoch 0 are removed.
             _ = super::remove_before(&self.folder, CkptId { epoch: 1, seq: 0 });
-        }
-        if let Some(mut before) = before {
-            // After a failure the segment has no `Next` record, so readers see that the log broke there.
-            _ = before.push(&Record::Next(id)) && before.flush();
+        } else if let Some(previous) = previous {
+            previous.end_before(id);
         }
 
-        // Only this user may read the file, because the changes may contain secrets of the service.
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600);
-        let file = file.open(self.folder.join(id.to_string())).ok();
-        let flushed = Position::of(id);
-        self.open = file.map(|file| Open { file, flushed, buffer: Vec::new(), omits_bytes: false });
+        self.open = Open::create(&self.folder, id).ok();
     }
 
     /// Logs the writes in the rest of this segment as [`Change::Omitted`]. [`read`](super::read) ends before the first
@@ -136,6 +132,20 @@ impl Writer {
 }
 
 impl Open {
+    /// Creates the empty segment for the changes after the state `id`.
+    fn create(folder: &Path, id: CkptId) -> io::Result<Self> {
+        // Only this user may read the file, because the changes may contain secrets of the service.
+        let path = folder.join(id.to_string());
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        Ok(Self { file, flushed: Position::of(id), buffer: Vec::new(), omits_bytes: false })
+    }
+
+    /// Closes the segment with a record that leads readers to the segment of the state `next`.
+    fn end_before(mut self, next: CkptId) {
+        // After a failure the segment has no `Next` record, so readers see that the log broke there.
+        _ = self.push(&Record::Next(next)) && self.flush();
+    }
+
     /// Appends a change. A write that cannot be sent is logged without its bytes. False if the log breaks.
     fn push_change(&mut self, mut change: Change<'_>) -> bool {
         if let Change::Write { path, inode, offset, bytes, .. } = change

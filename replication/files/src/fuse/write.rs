@@ -63,6 +63,8 @@ impl Write {
         server.pages.arm();
     }
 
+    /// Changes the file and logs the change, unless the old bytes are damaged (`intact`) or the new ones do not fit.
+    ///
     /// `waits` says whether the service waits for the agent's acknowledgements at all.
     fn apply(
         self,
@@ -71,27 +73,37 @@ impl Write {
         bytes: &[u8],
         waits: bool,
     ) -> Result<Accepted> {
-        let Self { id, offset, caller, flags } = self;
-        let is_from_mapping = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
+        let fits = tree.check_range(self.caller, self.id, self.offset, bytes.len() as u64);
+        if self.flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            return self.apply_mapped_pages(tree, bytes);
+        }
 
-        let fits = tree.check_range(caller, id, offset, bytes.len() as u64);
-        let attempt = match intact.and(fits) {
-            // The pages of a mapping have no caller, and a refusal would lose them.
-            Err(error) if !is_from_mapping => Err(error),
-            _ => tree.write(id, offset, bytes, unprivileged),
-        };
+        let attempt = intact.and(fits).and_then(|()| self.write_to(tree, bytes));
         let Outcome { written, result } =
             attempt.unwrap_or_else(|error| Outcome { written: 0, result: Err(error) });
-
-        // A capture waits for the pages of a mapping, so they must not wait for its state.
-        let is_paced = waits && !is_from_mapping;
-        let ticket = if is_paced { tree.journal.pace(written as u64) } else { 0 };
+        let ticket = if waits { tree.journal.pace(written as u64) } else { 0 };
 
         match result {
-            // For the pages of a mapping, the kernel would treat a short write as complete.
-            Err(error) if is_from_mapping || written == 0 => Err(error),
+            Err(error) if written == 0 => Err(error),
+            // As in write(2), an error after the first byte only makes the write short.
             _ => Ok(Accepted { written, ticket }),
         }
+    }
+
+    /// Writes the pages that the kernel flushes from a memory mapping. No failed check refuses them: they have no
+    /// caller, and a refusal would lose them.
+    fn apply_mapped_pages(self, tree: &mut Tree, bytes: &[u8]) -> Result<Accepted> {
+        let Outcome { written, result } = self.write_to(tree, bytes)?;
+        // The kernel would treat a short write as complete, so each error fails the whole request.
+        result?;
+
+        // A capture waits for these pages, so they must not wait for its state.
+        Ok(Accepted { written, ticket: 0 })
+    }
+
+    fn write_to(self, tree: &mut Tree, bytes: &[u8]) -> Result<Outcome> {
+        // The kernel sets this flag if the caller may not keep the setuid and setgid bits of the file.
+        let is_unprivileged = self.flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        tree.write(self.id, self.offset, bytes, is_unprivileged.then_some(self.caller))
     }
 }

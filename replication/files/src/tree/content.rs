@@ -64,7 +64,7 @@ impl Tree {
         let (fd, size) = self.opened.file_and_size(id)?;
         self.before_change(id, &fd, size, offset..offset.saturating_add(bytes.len() as u64))?;
 
-        // The log gets only the bytes that differ, so the old ones are read first.
+        // The log gets only the bytes that differ, so the old ones are read first, into a buffer that all writes share.
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
@@ -91,11 +91,13 @@ impl Tree {
                 self.opened.set_size(id, status.size);
                 self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
 
+                // The setuid and setgid bits are cleared only if the file has any that this caller may not keep.
                 if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {
                     let _ = set_mode(&fd, status.mode & !bits);
                     self.log_metadata(id);
                 }
             }
+            // No record can describe what has happened, so the log is broken until the next state.
             (status, _) => {
                 self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
                 self.journal.abandon();

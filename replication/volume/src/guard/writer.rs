@@ -137,6 +137,7 @@ impl Guard {
             return;
         }
 
+        // Only bytes that the file had at the last cut need a copy.
         // Growth changes the hash of a short last chunk, and can tear its last sector.
         let start = range.start.min(size) / CHUNK * CHUNK;
         let old_end = size.min(self.old_size(inode, size));

@@ -326,6 +326,7 @@ impl Assignment {
         let Some(Joining { node, .. }) = self.log.joining else { return };
         let log = &self.log;
 
+        // Fsyncs wait for a joining board. That counts as a stall once it has lasted as long as a takeover would.
         let takeover = preset.lease + preset.grace;
         let lags_for_long = !log.is_close(node) && log.waits() >= takeover;
         let blocks_for_long = !self.row.ready && log.waits() >= takeover * 2;
@@ -334,6 +335,7 @@ impl Assignment {
             && self.row.ready
             && self.row.standby.is_some_and(|standby| standby != node && !log.is_close(standby));
         let stalls = (lags_for_long || blocks_for_long) && !is_blocked_anyway;
+        // An fsync waits, and the board does not follow the log any more.
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
 
         if stalls {
@@ -395,11 +397,13 @@ impl Assignment {
         let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
         log.earlier = match (log.earlier, behind) {
             _ if bypasses => EarlierFsyncs::Bypassing,
+            // Fsyncs wait for the standby again. A join that began while they did not proves nothing.
             (EarlierFsyncs::Bypassing, _) => {
                 log.joining = None;
                 EarlierFsyncs::Lacking(now)
             }
             _ if is_unready => EarlierFsyncs::Held,
+            // The standby lags by less than the time since the last bypassed fsync, so it has that one, too.
             (EarlierFsyncs::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
                 EarlierFsyncs::Held
             }
