@@ -191,39 +191,52 @@ async fn await_operator(
     progress: &watch::Sender<Progress>,
 ) -> Result<(), MeshError> {
     let mut moves = client.moves();
-    while !matches!(client.answer(Command::Status).await?, Reply::Status(it) if it.master.is_some())
+    while !matches!(client.answer(Command::Status).await?, Reply::Status(status) if status.master.is_some())
     {
         moves.changed().await.map_err(|_| MeshError::Gone)?;
     }
-    let (begun, mut warned, mut delay) = (Instant::now(), None, POLL_INTERVAL);
+
+    let begun = Instant::now();
+    let mut last_warning = None;
+    let mut delay = POLL_INTERVAL;
     loop {
         let known = view(client, &desired.spec.name).await?;
-        let (now, warning) = match known.map(|view| desired.is_met(&view)) {
-            Some(Some(true)) => {
-                record.settle();
-                return Ok(());
-            }
-            // The mesh has had these settings, so the current ones are those of a later release.
-            Some(_) if record.is_settled() => return Ok(()),
-            _ if begun.elapsed() < OPERATOR_FIRST => (Progress::Waits, None),
-            None => (Progress::Waits, Some(desired.undeclared())),
-            Some(None) => (Progress::Done, None),
-            Some(Some(false)) => {
-                let error = RefusalCode::OtherSettings.error(desired.unmet());
-                (Progress::refused(error), Some(desired.unmet()))
-            }
-        };
-        if let Some(text) = warning.filter(|text| warned.as_ref() != Some(text)) {
-            tracing::warn!("{text}");
-            warned = Some(text);
+        // `None`: the service is not declared, or this board cannot tell its settings.
+        let is_met = known.as_ref().and_then(|view| desired.is_met(view));
+        if is_met == Some(true) {
+            record.settle();
+            return Ok(());
         }
-        progress.send_replace(now);
-        // The next query shows whether the node has stopped.
+        // The mesh has had these settings, so the current ones are those of a later release.
+        if known.is_some() && record.is_settled() {
+            return Ok(());
+        }
+
+        progress.send_replace(if begun.elapsed() < OPERATOR_FIRST {
+            Progress::Waits
+        } else if known.is_none() {
+            warn_once(&mut last_warning, desired.undeclared());
+            Progress::Waits
+        } else if is_met == Some(false) {
+            warn_once(&mut last_warning, desired.unmet());
+            Progress::refused(RefusalCode::OtherSettings.error(desired.unmet()))
+        } else {
+            // The program need not wait for settings that this board may never learn. The watch continues.
+            Progress::Done
+        });
+
+        // The polls slow down while nothing happens. The next query shows whether the node has stopped.
         let has_moved = timeout(delay, moves.changed()).await.is_ok();
-        delay = match has_moved || begun.elapsed() < OPERATOR_FIRST {
-            true => POLL_INTERVAL,
-            false => (delay * 2).min(ORDER_INTERVAL_MAX),
-        };
+        let expects_news = has_moved || begun.elapsed() < OPERATOR_FIRST;
+        delay = if expects_news { POLL_INTERVAL } else { (delay * 2).min(ORDER_INTERVAL_MAX) };
+    }
+}
+
+/// Logs a warning, unless it repeats the last one.
+fn warn_once(last: &mut Option<String>, text: String) {
+    if last.as_ref() != Some(&text) {
+        tracing::warn!("{text}");
+        *last = Some(text);
     }
 }
 
@@ -238,59 +251,75 @@ async fn declare(
     // Boards that declare a new service at the same time give the same order, so it is executed once.
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&blake3::hash(format!("{spec:?}").as_bytes()).as_bytes()[..16]);
+
     // A board that has just started does not know yet what runs, and might bring old settings back.
     while client.status().await?.master.is_none() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
+    // After an order, the loop looks again: the service may have been removed meanwhile.
     let mut has_ordered = false;
     loop {
-        let known = view(client, &spec.name).await?.filter(is_known);
-        if let Some(view) = &known {
-            let is_met = desired.is_met(view);
-            let is_first = record.is_first();
-            if is_first {
-                record.settle();
+        let known = current_view(client, &spec.name).await?;
+        if let Some(view) = &known
+            && leaves_unchanged(view, record)
+        {
+            if desired.is_met(view) == Some(false) && !has_ordered {
+                tracing::warn!("{}", desired.unmet());
             }
-            // If an operator has stopped the service, the next start of this program checks again.
-            if is_first
-                || record.is_settled()
-                || matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-            {
-                if is_met == Some(false) && !has_ordered {
-                    tracing::warn!("{}", desired.unmet());
-                }
-                return Ok(());
-            }
+            return Ok(());
         }
+
         // The mesh may have executed an order with these settings, and others came later.
-        if known.is_some() || record.has_history() {
+        if has_ordered || known.is_some() || record.has_history() {
             nonce = random_nonce();
         }
-        // An order expires soon, and the voters may be off for longer.
-        let order = || signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())));
-        loop {
-            match timeout(SIGNED_FOR, submit(client, order()?)).await {
-                Ok(Err(error)) if was_interrupted(&error) => {
-                    tokio::time::sleep(POLL_INTERVAL).await
-                }
-                Ok(result) => break result?,
-                Err(_) => {}
-            }
-        }
-        let listed = async {
-            while view(client, &spec.name)
-                .await
-                .is_ok_and(|view| !view.is_some_and(|it| is_known(&it)))
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = timeout(LISTED_MAX, listed).await;
+        order_run(client, operator, nonce, spec).await?;
+        let _ = timeout(LISTED_MAX, await_listed(client, &spec.name)).await;
+
+        // Without the record, each further round would give the order again.
         if !record.settle() {
             return Ok(());
         }
-        // The service may have been removed meanwhile.
-        (nonce, has_ordered) = (random_nonce(), true);
+        has_ordered = true;
+    }
+}
+
+/// Whether this board gives no order for a service that the mesh already has. A board that hosts the service for the
+/// first time accepts the settings of the mesh, and records that.
+fn leaves_unchanged(view: &InstanceView, record: &SettingsRecord) -> bool {
+    if record.is_first() {
+        record.settle();
+        return true;
+    }
+
+    // If an operator has stopped the service, the next start of this program checks again.
+    let is_stopped = matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping);
+    record.is_settled() || is_stopped
+}
+
+/// Gives the order to run the service, and repeats it until the mesh answers.
+async fn order_run(
+    client: &Client,
+    operator: &OperatorKey,
+    nonce: [u8; 16],
+    spec: &ServiceSpec,
+) -> Result<(), MeshError> {
+    loop {
+        // An order expires soon, and the voters may be off for longer. So each attempt is signed again.
+        let order = signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())))?;
+        match timeout(SIGNED_FOR, submit(client, order)).await {
+            Ok(Err(error)) if was_interrupted(&error) => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(answer) => return answer,
+            Err(_elapsed) => {}
+        }
+    }
+}
+
+/// Waits until the service is in the placement table, or the board gives no answer.
+async fn await_listed(client: &Client, name: &str) {
+    while matches!(current_view(client, name).await, Ok(None)) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -300,9 +329,9 @@ fn was_interrupted(error: &MeshError) -> bool {
     matches!(error, MeshError::Refused { code, .. } if code == "unknown")
 }
 
-/// Whether the view is current. A service that the board only remembers may have been removed meanwhile.
-fn is_known(view: &InstanceView) -> bool {
-    view.service_state() != ServiceState::Unknown
+/// Like [`view`], but without a service that the board only remembers: that one may have been removed meanwhile.
+async fn current_view(client: &Client, name: &str) -> Result<Option<InstanceView>, MeshError> {
+    Ok(view(client, name).await?.filter(|view| view.service_state() != ServiceState::Unknown))
 }
 
 /// What this board knows of a service.
