@@ -218,7 +218,7 @@ impl Failover {
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
 
-        // A service is frozen for its last capture before a handover, a stop or a trial. The row may cancel each of them.
+        // A handover, a stop and a trial each take a last capture. The row may cancel each of them.
         let was_stopped = assignment.row.retiring && !row.retiring;
         let thaws = cancel_handover(assignment, &row) || was_stopped || was_saving;
 

@@ -76,8 +76,8 @@ impl Alerts {
         purpose: Purpose,
         message: impl FnOnce(&Self) -> Message,
     ) {
-        let has_room = self.deliveries.len() < DELIVERIES_MAX;
-        let Some(notifier) = self.notifiers.get(&target).filter(|_| has_room) else { return };
+        let has_capacity = self.deliveries.len() < DELIVERIES_MAX;
+        let Some(notifier) = self.notifiers.get(&target).filter(|_| has_capacity) else { return };
 
         let delivery = deliver(notifier.target.receiver.clone(), message(self));
         self.deliveries.spawn_boxed(async move {

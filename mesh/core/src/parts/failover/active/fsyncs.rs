@@ -326,7 +326,7 @@ impl Assignment {
         let Some(Joining { node, .. }) = self.log.joining else { return };
         let log = &self.log;
 
-        // Fsyncs wait for a joining board. That counts as a stall once it has lasted as long as a takeover would.
+        // Fsyncs wait for a joining board. If it lags, that counts as a stall after the time of a takeover.
         let takeover = preset.lease + preset.grace;
         let lags_for_long = !log.is_close(node) && log.waits() >= takeover;
         let blocks_for_long = !self.row.ready && log.waits() >= takeover * 2;

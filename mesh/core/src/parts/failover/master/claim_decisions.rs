@@ -60,8 +60,8 @@ impl Failover {
         self.change_by(order, &row, Some(changed));
     }
 
-    /// The row as a claim about its present revision would change it. `None`: the claim is refused, or its change is
-    /// requested here already.
+    /// The row as a claim about its present revision would change it. `None`: the claim is refused, it changes
+    /// no row, or its change is requested here already.
     fn judge_claim(
         &mut self,
         ctx: &mut CallContext<'_>,
