@@ -22,8 +22,10 @@ use hedgerow_volume::volume::Offline;
 pub use self::space::stored_bytes;
 use self::tail::{WithTail, scratch};
 pub use crate::in_place::open::open_offline as open_volume;
+use crate::kept::undo_list::UndoList;
 pub use crate::layout::store_root as manifests_folder;
 use crate::layout::{INDEX, STATES, home};
+use crate::state::ckpt;
 
 /// Why states cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +43,7 @@ pub enum Unreadable {
 pub struct Stored {
     store: Store,
     volume: Option<Offline>,
+    before_takeovers: Vec<CkptId>,
 }
 
 impl Stored {
@@ -54,10 +57,13 @@ impl Stored {
             Err(StoreError::Io { source, .. }) => return Err(Unreadable::Folder { path, source }),
             opened => opened?,
         };
-        Ok(Some(Self { store: manifests, volume: open_volume(store, service)? }))
+        let left_behind = UndoList::read(store).before_takeovers;
+        let before_takeovers = left_behind.iter().map(|state| ckpt(state.id)).collect();
+        Ok(Some(Self { store: manifests, volume: open_volume(store, service)?, before_takeovers }))
     }
 
-    /// The complete states in the order of their ids, and when this board stored them.
+    /// The complete states in the order of their ids, and when this board stored them. A state from before a takeover has
+    /// no time, because the service did not continue with it.
     pub fn states(&self) -> Vec<(CkptId, Option<u64>)> {
         let instance = self.store.instances().next().unwrap_or_default();
         let listed = self.store.states(instance).into_iter().filter_map(|state| {
@@ -66,7 +72,10 @@ impl Stored {
         });
         let kept =
             self.volume.iter().flat_map(|it| it.kept().keys().map(|id| (*id, it.kept_at(*id))));
-        let mut all: Vec<_> = listed.chain(kept).collect();
+        let dated = |(id, at): (CkptId, Option<u64>)| {
+            (id, at.filter(|_| !self.before_takeovers.contains(&id)))
+        };
+        let mut all: Vec<_> = listed.chain(kept).map(dated).collect();
         all.sort_unstable();
         all
     }

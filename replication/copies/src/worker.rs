@@ -34,6 +34,8 @@ pub struct StoreWorker {
     pub replays_log: bool,
     /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
     pub continued_by: Option<Epoch>,
+    /// The state with which the present epoch has begun, as of the last fetch.
+    pub base: Option<CheckpointId>,
     /// Whether the placement table is known to forbid this board to take over. Only then may its copy give up its space.
     pub is_not_ready: bool,
     /// The first and the last of the fetches in a row that have failed for lack of space.
@@ -56,6 +58,7 @@ impl StoreWorker {
             site,
             replays_log: false,
             continued_by: None,
+            base: None,
             is_not_ready: false,
             lacks_space: None,
             since: None,

@@ -147,7 +147,7 @@ impl Sweeper {
             Effect::Keep { instance, states } if states.is_empty() => {
                 self.before_forgetting(instance, node);
             }
-            Effect::Fetch { instance, spec: Some(spec), .. } if spec.later.log.is_some() => {
+            Effect::Fetch { instance, spec: Some(spec), .. } => {
                 self.before_fetch(instance, spec.later.log, node);
             }
             Effect::KeepAside { .. } => self.schedule_sweep(),
@@ -169,14 +169,18 @@ impl Sweeper {
     /// data with the active, and all that it preserves has a note (rule `newer-copy-is-kept`).
     fn before_fetch(&self, instance: &Instance, fsync: Option<Fsync>, node: &Node) {
         let row = table_of(node).and_then(|table| table.row(instance));
+        let base = row.map(|row| row.base);
         let is_ready = row.is_none_or(|row| row.ready && row.standby == Some(node.id()));
         let row = row.filter(|row| row.active != node.id() && continues_fsyncs(row, fsync));
         let epoch = row.filter(|_| !self.workers.has(instance)).map(|row| row.epoch);
         if let Ok(queue) = self.stores.of(instance) {
             // If the queue is full, the next state tries again.
             queue.put(move |worker| {
-                worker.continued_by = epoch;
-                worker.is_not_ready = !is_ready;
+                worker.base = base;
+                if fsync.is_some() {
+                    worker.continued_by = epoch;
+                    worker.is_not_ready = !is_ready;
+                }
             });
         }
     }

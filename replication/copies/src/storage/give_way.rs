@@ -5,7 +5,7 @@
 //! 1. The default history of an instance takes more than a quarter of the space that would be free without it
 //!    ([`Storage::check_history`]). The node drops its oldest states.
 //! 2. The disk is nearly full ([`Storage::check_free_space`]). The node drops all default history of the board, and the
-//!    older half of the other history. Each store drops its states from before takeovers, and its oldest undo state,
+//!    older half of the other history. Each store drops its states from before takeovers, or else its oldest undo state,
 //!    but never the newest ([`Storage::expire_undo_states`]).
 //! 3. A copy or a takeover does not fit ([`Storage::reclaim_space`]). The older states of that copy go in the order of their
 //!    [`Reason`](crate::kept::Reason). If a fold has no space for the old bytes, they all go at once.
@@ -160,10 +160,12 @@ impl Storage {
     ) -> Result<(), StorageError> {
         self.catalog.update_days = days;
         let list = self.repaired_undo_list()?;
-        let (updates_max, takeovers_max) = if is_nearly_full(self.site.folder()) {
-            (list.states.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX), 0)
+        let is_full = is_nearly_full(self.site.folder());
+        let takeovers_max = if is_full { 0 } else { UNDO_STATES_MAX };
+        let updates_max = if is_full && list.before_takeovers.is_empty() {
+            list.states.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX)
         } else {
-            (UNDO_STATES_MAX, UNDO_STATES_MAX)
+            UNDO_STATES_MAX
         };
 
         let updates = self.unexpired(list.states, updates_max, elapsed_s, base)?;

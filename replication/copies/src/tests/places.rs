@@ -255,3 +255,16 @@ async fn writes_that_the_successor_may_lack_are_set_aside_once() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn a_run_gets_no_last_state_only_if_the_successor_has_begun_with_its_files() {
+    for (base, kept) in [(id(3, 1), 0), (id(2, 1), 1)] {
+        let board = Board::new(SMALL).await;
+        board.start(4).await;
+        on(&board.queue, move |worker| worker.base = Some(base)).await;
+        assert!(board.receive(5).await);
+
+        let list = on(&board.queue, |worker| worker.storage.catalog.undo_list()).await;
+        assert_eq!(list.before_takeovers.len(), kept);
+    }
+}

@@ -4,6 +4,9 @@
 //! them, but an operator may want them. Like an [undo state](super::undo), such a state shares its chunks with the other
 //! states, and it expires. A copy that is [set aside](crate::aside) at each takeover would fill the disk.
 
+use std::fmt::Display;
+use std::io::ErrorKind;
+
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::clock::unix_now;
@@ -13,12 +16,14 @@ use crate::error::{CaptureFailure, StorageError};
 use crate::folder::{EpochMarker, is_empty_in_use, links};
 use crate::kept::undo_list::{UNKNOWN, UndoState};
 use crate::layout::STATES;
+use crate::progress::Phase;
 use crate::state::{State, ckpt};
 use crate::storage::capture::capture_at_rest;
+use crate::superseded::Superseded;
 use crate::trial::is_unpassed;
 use crate::uploads::{random_id, with_upload_id};
 use crate::worker::StoreWorker;
-use crate::worker::undo::folder_that_fits;
+use crate::worker::undo::state_folder;
 
 impl StoreWorker {
     /// Call it when a state of the epoch `successor` comes. It does something only once for each run. `is_scanned`: the head
@@ -34,11 +39,12 @@ impl StoreWorker {
         }
 
         // The present data comes first, so a failure must not stop the copy.
-        let stored = self.store_last_run(&mark, is_scanned).unwrap_or_else(|error| {
-            tracing::warn!(instance = %self.site.instance, %error, "its data from before the takeover is not kept");
-            None
-        });
-        let state = stored.map(|id| UndoState {
+        let instance = self.site.instance.clone();
+        let warn = |error: &dyn Display| {
+            tracing::warn!(%instance, %error, "its data from before the takeover is not kept");
+        };
+        let stored = self.store_last_run(&mark, is_scanned).inspect_err(|error| warn(error));
+        let state = stored.ok().flatten().map(|id| UndoState {
             id,
             version: UNKNOWN,
             revision: None,
@@ -48,53 +54,74 @@ impl StoreWorker {
             is_empty: false,
         });
 
-        // If this fails, the next state tries again.
-        let _ = self.storage.change_undo_list(|list| {
+        let listed = self.storage.change_undo_list(|list| {
             list.before_takeovers.extend(state);
             list.last_run = Some(mark.epoch);
         });
+        listed.unwrap_or_else(|error| warn(&error));
     }
 
-    /// Gives the files of that run a state. None: a stored state has them all, or there is no space for one more.
+    /// Gives the files of that run a state. None: the successor has begun with these files, or they are set aside.
     fn store_last_run(
         &mut self,
         mark: &EpochMarker,
         is_scanned: bool,
     ) -> Result<Option<CheckpointId>, CaptureFailure> {
-        let has_files = is_empty_in_use(&self.site.service, mark).is_ok_and(|is_empty| !is_empty);
-        if !has_files || is_nearly_full(self.site.folder()) {
+        let service = &self.site.service;
+        let has_files = is_empty_in_use(service, mark).is_ok_and(|is_empty| !is_empty);
+        let is_noted = Superseded::ALL.iter().any(|note| note.recorded_epoch(service).is_some());
+        if !has_files || is_noted || self.has_state_that_replaces(mark.epoch)? {
             return Ok(None);
         }
-        if !self.site.is_live() {
-            return self.capture_last_run(mark.epoch);
-        }
+        self.check_space()?;
 
+        // Another state with the same files proves nothing: it may never have left this board.
+        let base = self.base.and_then(|id| self.storage.state(id).ok());
+        if !self.site.is_live() {
+            return self.capture_last_run(mark.epoch, base);
+        }
         if !is_scanned {
             self.storage.in_place().catch_up()?;
         }
         let volume = self.storage.volume()?;
-        if volume.kept().values().any(|state| state == volume.head()) {
+        if matches!(base, Some(State::InPlace { root, .. }) if root == *volume.head()) {
             return Ok(None);
         }
+
         let id = random_id();
         volume.keep(ckpt(id)).map_err(StorageError::from)?;
         Ok(Some(id))
     }
 
-    /// The same for a run with manifests. If the store has none any more, that run is long past.
-    fn capture_last_run(&mut self, epoch: Epoch) -> Result<Option<CheckpointId>, CaptureFailure> {
-        if self.storage.manifests.store()?.states(STATES).is_empty() {
+    /// The same for a run with manifests.
+    fn capture_last_run(
+        &mut self,
+        epoch: Epoch,
+        base: Option<State>,
+    ) -> Result<Option<CheckpointId>, CaptureFailure> {
+        // Without a manifest of that run, it is long past, and its files would share no chunks.
+        let manifests = self.storage.manifests.store()?.states(STATES);
+        if manifests.iter().all(|state| state.ckpt.epoch != epoch.0) {
             return Ok(None);
         }
-        let Some(folder) = folder_that_fits(self)? else { return Ok(None) };
-        let last = self.storage.stored_states()?.into_iter().rfind(|id| id.epoch == epoch);
-        let last = last.and_then(|id| self.storage.state(id).ok());
 
+        let _meter = self.site.meter(Phase::Capture);
+        let folder = state_folder(self)?;
         let state = capture_at_rest(&mut self.storage, &folder, with_upload_id)?;
-        if matches!(last, Some(State::Listed(last)) if last.entries == state.entries) {
+        let is_sent = matches!(base, Some(State::Listed(base)) if base.entries == state.entries);
+        let fits = self.check_space();
+        if is_sent || fits.is_err() {
             self.storage.manifests.store()?.discard(STATES, state.ckpt)?;
-            return Ok(None);
+            return fits.map(|()| None);
         }
         Ok(Some(State::Listed(state).id()))
+    }
+
+    fn check_space(&self) -> Result<(), CaptureFailure> {
+        if is_nearly_full(self.site.folder()) {
+            let path = self.site.folder().to_owned();
+            return Err(StorageError::Io { path, source: ErrorKind::StorageFull.into() }.into());
+        }
+        Ok(())
     }
 }

@@ -218,7 +218,7 @@ impl StoreWorker {
             && self.site.log_folder().last_off() < Some(mark.epoch)
     }
 
-    fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
+    pub(super) fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
         // Reading a missing store would create it.
         if Folder::open(self.site.folder()).is_err() {
             return Ok(false);

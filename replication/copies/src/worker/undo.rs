@@ -210,9 +210,7 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
 }
 
 /// The state folder. None: its files do not fit, even if they share all chunks of the store.
-pub(super) fn folder_that_fits(
-    worker: &mut StoreWorker,
-) -> Result<Option<PathBuf>, CaptureFailure> {
+fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
     let root = state_folder(worker)?;
     let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
     let needed = bytes
