@@ -50,13 +50,14 @@ pub fn set_newer_files_aside(
 ) -> Result<(), FolderError> {
     let saved =
         worker.storage.manifests.store()?.manifest(STATES, ckpt(id)).map_err(StorageError::from)?;
+    // A file counts as changed if the state lacks it, or has it with another modification time.
     let is_newer = |path: &Path, status: &Status| {
         let (name, (seconds, nanos)) = (path.as_os_str().as_bytes(), status.modified);
         let is_internal = name.starts_with(RESERVED.as_bytes()) && !path.starts_with(layers);
         let mtime_ns = seconds.saturating_mul(1_000_000_000).saturating_add(nanos.into());
         let entry = RelPath::new(name).ok().and_then(|path| saved.entry(&path));
         let is_data = status.is_file() && !is_internal && !path.starts_with(LOST_AND_FOUND);
-        is_data && entry.is_none_or(|it| it.meta.mtime_ns != mtime_ns)
+        is_data && entry.is_none_or(|stored| stored.meta.mtime_ns != mtime_ns)
     };
     let path = StateFolder::find(&worker.site.service, state)?.path().to_owned();
     let copied = Folder::open(&path).and_then(|top| {

@@ -91,17 +91,21 @@ impl OpenState {
 
 impl StoreWorker {
     /// Keeps data that the service does not continue from, because a board went back in time.
+    ///
+    /// A folder only gets a note and is set aside later, because the service may still run in it. A stored copy is
+    /// set aside at once, as plain files.
     pub fn preserve(&mut self, what: Preserve) -> Result<(), FolderError> {
         let service = self.site.service.clone();
-        let note = |kind: Superseded, epoch: Epoch| match EpochMarker::read(&service)? {
+        // Without a marker, or with one of a later epoch, the folder is not the one that the node means.
+        let note_folder = |kind: Superseded, epoch: Epoch| match EpochMarker::read(&service)? {
             Some(mark) if mark.epoch <= epoch => {
                 kind.note(&service, epoch).map_err(failed(&service))
             }
             _ => Ok(()),
         };
         let (id, why) = match what {
-            Preserve::OlderFolder(epoch) => return note(Superseded::Older, epoch),
-            Preserve::NewerFolder(epoch) => return note(Superseded::Newer, epoch),
+            Preserve::OlderFolder(epoch) => return note_folder(Superseded::Older, epoch),
+            Preserve::NewerFolder(epoch) => return note_folder(Superseded::Newer, epoch),
             Preserve::NewerCopy(id) => (id, Superseded::Newer.why()),
             Preserve::DoubtfulCopy(id) => {
                 let about = "a copy from before a power cut, needed only if the active got an old image then";
@@ -125,6 +129,7 @@ impl StoreWorker {
             return Ok(());
         }
 
+        // The service did not run here in the epoch just before, so another board may have a newer folder.
         if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
             self.since = Some(epoch);
         }
@@ -132,6 +137,7 @@ impl StoreWorker {
             Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
 
+        // A copy from a later epoch than the last run here has writes that the folder lacks.
         let newest = self.storage.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
             Some(id) => {
@@ -247,6 +253,7 @@ impl StoreWorker {
             mark.epoch.0
         );
         let why = why_removed(&service, &mark, &about);
+        // A state of a later epoch belongs to a new service of this name, which needs the store.
         let is_old = |id: &CheckpointId| id.epoch <= last;
         let takes_store =
             self.has_live_files(&mark) && self.storage.stored_states()?.iter().all(is_old);
@@ -281,6 +288,9 @@ impl StoreWorker {
 
     /// The store of a removed service is about to be deleted. Sets aside what only the store has. If that fails, the store
     /// stays.
+    ///
+    /// The newest copies become plain files. The whole store is set aside if that fails, or if it has older states
+    /// that an operator may want.
     pub fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
         self.has_checkpoints = has_checkpoints;
         let mark = EpochMarker::read(&self.site.service).ok().flatten();
@@ -294,15 +304,17 @@ impl StoreWorker {
             return Ok(());
         }
 
+        // An unfinished move may share files with an entry that is set aside, so it ends before they get another use.
         self.storage.in_place().cancel_move().inspect_err(|_| self.must_stay = true)?;
-        let mut packed = None;
-        let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
+        let mut unsaved_copy = None;
+        let copies_saved = self.retire_last_copies(&mut unsaved_copy).inspect_err(|error| {
             tracing::warn!(instance = %self.site.instance, %error, "its last copy stays in its store");
         });
-        if unpacked.is_ok_and(|is_gone| is_gone || !self.has_older_states()) {
+        // An error is only logged, because the copies are then set aside with the whole store.
+        if copies_saved.is_ok_and(|is_store_gone| is_store_gone || !self.has_older_states()) {
             return Ok(());
         }
-        self.set_store_aside(packed).inspect_err(|_| self.must_stay = true)
+        self.set_store_aside(unsaved_copy).inspect_err(|_| self.must_stay = true)
     }
 
     /// Whether the store has states that are kept for an operator: checkpoints, from before an update, or of earlier hours.
@@ -314,22 +326,22 @@ impl StoreWorker {
             || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
     }
 
-    /// The entry has the layout of a data folder, so `export` reads it. `packed` is the newest data of this board, if
+    /// The entry has the layout of a data folder, so `export` reads it. `unsaved_copy` is the newest data of this board, if
     /// only the store has it.
-    fn set_store_aside(&mut self, packed: Option<CheckpointId>) -> Result<(), FolderError> {
+    fn set_store_aside(&mut self, unsaved_copy: Option<CheckpointId>) -> Result<(), FolderError> {
         if self.site.is_live() {
             self.storage.in_place().leave_live_folder()?;
         }
-        let why = self.why_store(packed);
+        let why = self.why_store(unsaved_copy);
         self.move_store_aside(why)
     }
 
-    fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
+    fn why_store(&mut self, unsaved_copy: Option<CheckpointId>) -> Why {
         let stored = self.storage.stored_states().unwrap_or_default();
         let undo = self.storage.catalog.undo_list().states.into_iter().map(|state| state.id);
         let states = stored.into_iter().take(STATES_KEPT_MAX).chain(undo);
         let why = self.site.why_states(states, "of the removed service");
-        Why { origin: packed.map(Origin::of_copy), ..why }
+        Why { origin: unsaved_copy.map(Origin::of_copy), ..why }
     }
 
     fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
@@ -343,23 +355,26 @@ impl StoreWorker {
     /// As [`Self::unpack_last_copies`], but a state in place is not copied. Returns whether the store is gone.
     fn retire_last_copies(
         &mut self,
-        packed: &mut Option<CheckpointId>,
+        unsaved_copy: &mut Option<CheckpointId>,
     ) -> Result<bool, FolderError> {
         if let Some(id) = self.last_copy()?.filter(|_| !self.site.is_live())
             && let Some(root) = self.storage.in_place().kept_root(id)?
         {
-            self.retire_private(id, &root).inspect_err(|_| *packed = Some(id))?;
+            self.retire_private(id, &root).inspect_err(|_| *unsaved_copy = Some(id))?;
             return Ok(true);
         }
-        self.unpack_last_copies(packed).map(|()| false)
+        self.unpack_last_copies(unsaved_copy).map(|()| false)
     }
 
     /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
-    /// If that fails for the newest state, `packed` names it.
-    fn unpack_last_copies(&mut self, packed: &mut Option<CheckpointId>) -> Result<(), FolderError> {
+    /// If that fails for the newest state, `unsaved_copy` names it.
+    fn unpack_last_copies(
+        &mut self,
+        unsaved_copy: &mut Option<CheckpointId>,
+    ) -> Result<(), FolderError> {
         if let Some(id) = self.last_copy()? {
             self.unpack(id, why_last_copy(), BadLog::Fails, None)
-                .inspect_err(|_| *packed = Some(id))?;
+                .inspect_err(|_| *unsaved_copy = Some(id))?;
         }
         self.unpack_full_state()
     }
@@ -398,10 +413,10 @@ impl StoreWorker {
         let replay = if has_log { Replay::ForCopy } else { Replay::No };
 
         let has_nothing = state.is_empty() && !has_log;
-        let is_same = |entry: &Entry| {
+        let is_this_copy = |entry: &Entry| {
             entry.note.why.origin == why.origin && entry.note.why.about.starts_with(&why.about)
         };
-        if has_nothing || Aside::of(&self.site.service).entries().iter().any(is_same) {
+        if has_nothing || Aside::of(&self.site.service).entries().iter().any(is_this_copy) {
             return Ok(());
         }
 
@@ -532,6 +547,10 @@ pub(super) fn before_replacing(
     set_aside_unless_older(worker, (service, state), (mark, epoch), &next)
 }
 
+/// Sets the state folder aside before `next` replaces it in `epoch`, unless it is only an older version of `next`.
+///
+/// It is an older version if its marker `mark` names this folder, and an epoch from the start of the history of `next`
+/// (see [`SINCE`]) up to `epoch`.
 fn set_aside_unless_older(
     worker: &mut StoreWorker,
     (service, state): (&Path, &str),
@@ -539,19 +558,22 @@ fn set_aside_unless_older(
     next: &State,
 ) -> Result<(), FolderError> {
     // No folder of this mesh is an older version of a state that an operator has uploaded.
-    let since = if next.id().is_given() { epoch } else { read_since(&next.root_meta()?) };
+    let history_start = if next.id().is_given() { epoch } else { read_since(&next.root_meta()?) };
+
+    // Clients may have reached the trial, and its writes are in no later state, whatever its epoch is.
     if mark.is_some_and(|mark| Superseded::Trial.recorded_epoch(service) == Some(mark.epoch)) {
         set_aside(worker, (service, state), Superseded::Trial.why(), Some(next))?;
         Superseded::Trial.withdraw(service);
         return Ok(());
     }
 
-    let why = match mark.filter(|mark| mark.state == state) {
-        Some(mark) if (since..=epoch).contains(&mark.epoch) => return Ok(()),
+    let about = match mark.filter(|mark| mark.state == state) {
+        Some(mark) if (history_start..=epoch).contains(&mark.epoch) => return Ok(()),
         Some(_) => BEFORE_SINCE,
+        // No marker says that the service has run in this folder.
         None => "the files that were in the state folder when the service moved here",
     };
-    set_aside(worker, (service, state), Why::new("replaced", why), Some(next)).map(drop)
+    set_aside(worker, (service, state), Why::new("replaced", about), Some(next)).map(drop)
 }
 
 /// Sets the folder `old` aside, because the service file names another one.
@@ -585,6 +607,7 @@ fn move_aside(
     state: &str,
     why: Why,
 ) -> Result<bool, FolderError> {
+    // Such a name could lead out of the folder of the service.
     if !Path::new(state).components().all(|part| matches!(part, Component::Normal(_))) {
         return Ok(false);
     }
@@ -607,18 +630,20 @@ fn move_aside(
 
     worker.storage.manifests.previous = None;
     let aside = Aside::of(service);
-    let done = if is_own_link(&link) {
+    let moved = if is_own_link(&link) {
         forget_disk(service)
             .and_then(|()| take_folder(&aside, folder, why))
             .and_then(|()| Folder::open(service)?.remove_file(state))
     } else if found.place.is_fixed() {
+        // The folder itself cannot be renamed, so only its content moves.
         Folder::open(folder).and_then(|folder| aside.take_content(&folder, why))
     } else if folder == link {
         take_folder(&aside, folder, why)
     } else {
+        // An operator's link leads here, and must still lead to a folder afterwards.
         take_and_recreate(&aside, folder, why)
     };
-    done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
+    moved.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
 }
 
 /// Sets a folder aside, and creates an empty one with the same disk mark. Without the marker, the disk would not be

@@ -30,6 +30,9 @@ pub enum Begun {
 }
 
 /// Prepares `service`/`state` for `epoch`, as `begin` says. Blocks; call it on the store's thread.
+///
+/// `state` is the name of the state folder. It is checked first. Then it is resumed, replaced with a stored state, or
+/// created. Data that the service does not continue from is set aside before anything replaces it.
 pub fn begin(
     worker: &mut StoreWorker,
     service: &Path,
@@ -39,8 +42,9 @@ pub fn begin(
 ) -> Result<Begun, FolderError> {
     let link = service.join(state);
     let mark = marker_for(service, epoch, begin)?;
-    let has_begun = mark.as_ref().is_some_and(|mark| mark.epoch == epoch);
-    if let Some(why) = make_reachable(worker, service, state, begin, has_begun)? {
+    // The folder was prepared for this epoch before, so this is a restart.
+    let has_begun_epoch = mark.as_ref().is_some_and(|mark| mark.epoch == epoch);
+    if let Some(why) = make_reachable(worker, service, state, begin, has_begun_epoch)? {
         return Ok(Begun::Missing(why));
     }
 
@@ -50,35 +54,42 @@ pub fn begin(
     // The service file names another state folder than the marker does.
     if let Some(moved) = mark.as_ref().filter(|mark| mark.state != state) {
         preserve::change_folder(worker, service, &moved.state)?;
-        if has_begun {
+        if has_begun_epoch {
             make_empty(service, state)?;
             return finish(service, state, epoch);
         }
     }
 
     let found = StateFolder::find(service, state)?;
-    if let Some(why) = check_identity(worker, &found, begin, has_begun)? {
+    if let Some(why) = check_identity(worker, &found, begin, has_begun_epoch)? {
         return Ok(Begun::Missing(why));
     }
 
     preserve::before_begin(worker, epoch, begin)?;
+
+    // That may have moved the folder away, so it is looked up again.
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
-    let lost_power = has_begun && mark.as_ref().is_some_and(EpochMarker::lost_power);
+    let lost_power = has_begun_epoch && mark.as_ref().is_some_and(EpochMarker::lost_power);
     let has_folder = found.device.is_some();
-    match (begin, has_begun, has_folder) {
+    match (begin, has_begun_epoch, has_folder) {
         // A service that commits need not sync its files, so its folder may lack acknowledged writes.
         (Begin::GoOn { after_power_cut: Some(id) }, true, _) if lost_power => {
             put_in_place(worker, id, (service, state), folder)?;
         }
+        // No stored state is to replace the folder. It stays, and its marker gets the present boot below.
         (Begin::GoOn { .. }, true, true) if lost_power => {}
+        // A plain restart. The folder may have newer writes than any stored state, and its marker is valid.
         (Begin::GoOn { .. } | Begin::From(_), true, true) => {
             remember_disk(service, state)?;
             return Ok(Begun::Ready);
         }
+        // The service must resume, but no folder of this epoch is here.
         (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
+        // The first start of this epoch here: the stored state replaces the folder.
         (Begin::From(id), false, _) => {
             preserve::before_replacing(worker, (service, state), (mark.as_ref(), epoch), id)?;
+            // The old folder may be set aside now.
             let found = StateFolder::find(service, state)?;
             let folder = found.path();
             let parent = folder.parent().unwrap_or(service);
@@ -94,7 +105,7 @@ pub fn begin(
         (Begin::Empty { anew: is_fresh }, _, _) => {
             if let Some(mark) = &mark
                 && is_fresh
-                && !has_begun
+                && !has_begun_epoch
                 && !is_empty(folder)
             {
                 // This board has missed that a service of this name was removed.
@@ -106,6 +117,7 @@ pub fn begin(
         }
     }
 
+    // If a new history starts with this epoch, the state records it. Other boards then set their older folders aside.
     if worker.since.take_if(|since| *since == epoch).is_some() {
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
@@ -143,10 +155,10 @@ fn make_reachable(
     service: &Path,
     state: &str,
     begin: Begin,
-    has_begun: bool,
+    has_begun_epoch: bool,
 ) -> Result<Option<String>, FolderError> {
     match links::resolve(service, state) {
-        Err(FolderError::Link(why)) if has_begun || !matches!(begin, Begin::From(_)) => {
+        Err(FolderError::Link(why)) if has_begun_epoch || !matches!(begin, Begin::From(_)) => {
             return Ok(Some(why.to_string()));
         }
         resolved => drop(resolved?),
@@ -154,7 +166,8 @@ fn make_reachable(
 
     let Err(error) = worker.images.mount_image() else { return Ok(None) };
     let link = service.join(state);
-    if is_own_link(&link) && (has_begun || matches!(begin, Begin::GoOn { .. })) {
+    // A service that resumes needs the files in the image.
+    if is_own_link(&link) && (has_begun_epoch || matches!(begin, Begin::GoOn { .. })) {
         return Ok(Some(format!("its state folder cannot be mounted: {error}")));
     }
 
@@ -170,18 +183,18 @@ fn check_identity(
     worker: &mut StoreWorker,
     found: &StateFolder,
     begin: Begin,
-    has_begun: bool,
+    has_begun_epoch: bool,
 ) -> Result<Option<String>, FolderError> {
     if matches!(begin, Begin::Empty { .. }) {
         return Ok(None);
     }
 
-    let needs_folder = has_begun || matches!(begin, Begin::GoOn { .. });
+    let needs_folder = has_begun_epoch || matches!(begin, Begin::GoOn { .. });
     match found.identify() {
         FolderMatch::Missing(why) | FolderMatch::New(why) if needs_folder => Ok(Some(why)),
         // A restore without the disk would use up the SD card, and the mount would hide the files when the disk is back.
         FolderMatch::Missing(why) => Err(FolderError::Missing(why)),
-        FolderMatch::Empty(why) if has_begun && had_files(worker)? => Ok(Some(why)),
+        FolderMatch::Empty(why) if has_begun_epoch && had_files(worker)? => Ok(Some(why)),
         FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => Ok(None),
     }
 }
@@ -273,9 +286,9 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         let path = path.to_owned();
         move |source| FolderError::Io { path, source }
     };
-    let is_own = folder.starts_with(service);
+    let is_inside_service = folder.starts_with(service);
     let parent = folder.parent().unwrap_or(folder);
-    if !is_own {
+    if !is_inside_service {
         // If the folder above it is missing too, so is the disk.
         Folder::open(parent).map_err(failed(folder))?;
     }
@@ -285,7 +298,9 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         .and_then(|root| root.make_folders(real.strip_prefix("/").unwrap_or(&real), 0o755))
         .map_err(failed(folder))?;
 
-    let top = if is_own { service.ancestors().nth(2).unwrap_or(service) } else { parent };
+    // A new name is durable only when the folder that holds it is synced.
+    let top =
+        if is_inside_service { service.ancestors().nth(2).unwrap_or(service) } else { parent };
     for path in folder.ancestors().skip(1).take_while(|path| path.starts_with(top)) {
         Folder::open(path).and_then(|path| path.sync()).map_err(failed(path))?;
     }

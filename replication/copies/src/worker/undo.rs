@@ -97,16 +97,19 @@ pub fn begin(
     (epoch, begin): (Epoch, Begin),
     next: NextVersion,
 ) -> Result<Begun, FolderError> {
-    let known = worker.storage.catalog.writer();
-    let mut old = known.filter(|(digest, _)| *digest != next.digest && next.days > 0);
-    if let (Some(writer), Some(mark)) = (old, EpochMarker::read(service)?) {
+    // A writer is the digest of a version, and the epoch in which it wrote the data.
+    let last_writer = worker.storage.catalog.writer();
+    let mut writer_to_keep =
+        last_writer.filter(|(digest, _)| *digest != next.digest && next.days > 0);
+    if let (Some(writer), Some(mark)) = (writer_to_keep, EpochMarker::read(service)?) {
+        // Another folder or an uploaded state takes the place of the data, which must then be kept before the start.
         let is_replaced = if mark.epoch == epoch {
             mark.state != state
         } else {
             matches!(begin, Begin::From(id) if id.is_given())
         };
         if is_replaced && mark.epoch == writer.1 {
-            old = None;
+            writer_to_keep = None;
             // The folder may be set aside already.
             if folder::is_empty_in_use(service, &mark).is_ok_and(|is_empty| !is_empty) {
                 keep(worker, writer, NextVersion { stored: None, ..next })
@@ -122,11 +125,12 @@ pub fn begin(
         return Ok(begun);
     }
 
-    let has_written = |(_, under): &(Digest16, Epoch)| {
-        *under == epoch
-            || (next.continues && matches!(begin, Begin::From(id) if id.epoch == *under))
+    // Otherwise the prepared folder is kept, if it holds what that version wrote.
+    let has_written = |(_, written_in): &(Digest16, Epoch)| {
+        *written_in == epoch
+            || (next.continues && matches!(begin, Begin::From(id) if id.epoch == *written_in))
     };
-    if let Some(writer) = old.filter(has_written)
+    if let Some(writer) = writer_to_keep.filter(has_written)
         && let Err(why) = keep(worker, writer, next)
     {
         // A takeover has another epoch, and must bring the service back in any case.
@@ -136,7 +140,9 @@ pub fn begin(
         record_fault(worker, &why);
     }
 
-    if begin == (Begin::Empty { anew: true }) && known.is_some_and(|(_, under)| under != epoch) {
+    if begin == (Begin::Empty { anew: true })
+        && last_writer.is_some_and(|(_, written_in)| written_in != epoch)
+    {
         // This board has missed that a service of this name was removed.
         worker.storage.expire_undo_states(0, 0, None)?;
     }
@@ -150,7 +156,8 @@ pub fn begin(
 /// Records the version of an instance that an earlier release has started here.
 pub fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)) {
     let mark = EpochMarker::read(&worker.site.service).ok().flatten();
-    let is_known = worker.storage.catalog.writer().is_some_and(|(_, under)| under == epoch);
+    let is_known =
+        worker.storage.catalog.writer().is_some_and(|(_, written_in)| written_in == epoch);
     if !is_known && mark.is_some_and(|mark| mark.epoch == epoch) {
         worker.storage.record_writer(Some((digest, epoch)));
     }
@@ -181,6 +188,7 @@ fn keep(
 /// Gives the present data a state with a new id. The folder is read only if no stored state can serve.
 fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFailure> {
     let id = random_id();
+    // A stored state that equals the folder only needs a second id.
     match next.stored.and_then(|id| worker.storage.state(id).ok()) {
         Some(State::Listed(state)) => {
             let state = with_upload_id(&state)?;
@@ -194,6 +202,7 @@ fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFa
         _ => {}
     }
 
+    // Data in place needs only one more kept root. Any other folder is captured below.
     if next.has_log
         && let Some(mark) = EpochMarker::read(&worker.site.service)?
         && worker.storage.choose_for_update(&mark.state, next.allows_in_place)?

@@ -105,9 +105,10 @@ impl StoreWorker {
         // The service has changed further files on the other board. Only its last state here tells them from edits.
         let volume = self.storage.volume()?;
         let head = volume.head().clone();
-        let last = volume.kept().last_key_value();
-        let last = last.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
-        let (base, why) = match last.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch) {
+        let last_kept = volume.kept().last_key_value();
+        let last_kept = last_kept.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
+        let (base, why) = match last_kept.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch)
+        {
             Some((_, root)) => (root, format!("{about}: {}", Superseded::Edited.why().about)),
             None => (next.clone(), format!("{about}{}", only_differing(id))),
         };
@@ -205,8 +206,11 @@ impl StoreWorker {
             return Ok(false);
         }
 
-        let has_next = matches!(next, Some(State::InPlace { .. }));
-        if self.site.can_take_folder_back(state) && (has_next || !self.waits_for_next_state()?) {
+        let is_next_in_place = matches!(next, Some(State::InPlace { .. }));
+        // A copy leaves the folder to the kept states. Otherwise the folder itself is moved, below.
+        if self.site.can_take_folder_back(state)
+            && (is_next_in_place || !self.waits_for_next_state()?)
+        {
             self.storage.in_place().catch_up()?;
             let head = self.storage.volume()?.head().clone();
             let mut why = why.clone();
@@ -215,7 +219,7 @@ impl StoreWorker {
             match self.copy_aside(what, name, why) {
                 Ok(()) => return Ok(self.storage.in_place().take_folder_back().map(|()| true)?),
                 // A rename also keeps what cannot be read.
-                Err(error) if error.is_loss() || !has_next => {}
+                Err(error) if error.is_loss() || !is_next_in_place => {}
                 Err(error) => return Err(error),
             }
         }
@@ -223,6 +227,7 @@ impl StoreWorker {
         move_aside(self, &service, state, why)
     }
 
+    /// Sets a copy of the selected files aside under `name`, unless they have no bytes. Fails if the copy does not fit.
     pub(super) fn copy_aside(
         &mut self,
         what: Selection<'_>,
@@ -243,6 +248,7 @@ impl StoreWorker {
         let _meter = self.site.meter(Phase::SetAside);
         let write =
             |to: &Path| self.storage.in_place().write_copy(what, to).map_err(io::Error::other);
+        // The caller must be able to tell a fault of the store from a failure to write the copy.
         Aside::of(&path).write(name, why, write).map_err(|error| match error.downcast() {
             Ok(error) => FolderError::Storage(error),
             Err(source) => FolderError::SetAside { path, source },
@@ -259,13 +265,14 @@ impl StoreWorker {
     /// Sets the live folder of a removed service aside. Its store goes at the same time.
     pub(super) fn retire_live(&mut self, state: &str, why: Why) -> Result<bool, FolderError> {
         let service = self.site.service.clone();
-        let mut packed = None;
-        let is_wanted = self.unpack_last_copies(&mut packed).is_err() || self.has_older_states();
-        if is_wanted && let Err(error) = self.storage.in_place().catch_up() {
+        let mut unsaved_copy = None;
+        let keeps_store =
+            self.unpack_last_copies(&mut unsaved_copy).is_err() || self.has_older_states();
+        if keeps_store && let Err(error) = self.storage.in_place().catch_up() {
             tracing::warn!(instance = %self.site.instance, %error, "its older states may be incomplete");
         }
 
-        let store = is_wanted.then(|| self.why_store(packed));
+        let store = keeps_store.then(|| self.why_store(unsaved_copy));
         self.retire_volume(&service.join(state), store, |worker| {
             move_aside(worker, &service, state, why).map(drop)
         })?;
@@ -280,8 +287,8 @@ impl StoreWorker {
         root: &Root,
     ) -> Result<(), FolderError> {
         self.storage.fold_to((id, root), Replay::ForCopy)?;
-        let is_wanted = self.unpack_full_state().is_err() || self.has_older_states();
-        let store = is_wanted.then(|| self.why_store(None));
+        let keeps_store = self.unpack_full_state().is_err() || self.has_older_states();
+        let store = keeps_store.then(|| self.why_store(None));
 
         let aside = Aside::of(&self.site.service);
         let folder = home(self.site.folder()).join(FOLDER);
@@ -303,6 +310,7 @@ impl StoreWorker {
         let _meter = self.site.meter(Phase::SetAside);
         let path = home(self.site.folder());
         let home = Folder::open(&path).map_err(failed(&path))?;
+        // The kept states need the files that `take` moves away, so the store gets hard links to them.
         if store.is_some() {
             let linked = Folder::open(folder).and_then(|from| link_tree(&from, &home, LINKED));
             linked.map_err(failed(folder))?;
