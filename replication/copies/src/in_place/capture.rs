@@ -300,6 +300,8 @@ impl InPlace<'_> {
 }
 
 impl Tracker {
+    /// Scans the folder for changes, and records them in `volume`. The scan is a full one if there is no list of
+    /// doubted files.
     fn track(
         &mut self,
         volume: &mut Volume,

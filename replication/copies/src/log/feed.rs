@@ -179,6 +179,8 @@ impl Feeds {
         }
     }
 
+    /// Creates the feed of `instance` under `epoch`, with the tasks that follow its file servers and report on it.
+    /// It has no targets yet.
     fn start(&self, instance: &Instance, epoch: Epoch) -> Entry {
         let is_running = self.running.contains(instance);
         let feed = Arc::new(Feed {

@@ -68,6 +68,7 @@ async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) 
             tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
         }
 
+        // A stream that has lasted for a while starts the backoff again.
         backoff = if began.elapsed() > RETRY_DELAY_MAX {
             RETRY_DELAY_MIN
         } else {
@@ -92,6 +93,7 @@ struct Flow<'p> {
 }
 
 impl Stream<'_> {
+    /// Opens the stream, and then sends records and reads receipts until either direction fails.
     async fn run(&self, swarm: &Swarm) -> Result<Infallible, WireError> {
         let stream = swarm.open_log(self.to).await.map_err(io::Error::other)?;
         let (mut incoming, mut outgoing) = halves(stream);
@@ -125,11 +127,11 @@ impl Stream<'_> {
             time_limit = Duration::MAX;
 
             self.feed.on_receipt(self.to, synced);
-            flow.synced.send_if_modified(|known| std::mem::replace(known, synced) != synced);
+            flow.synced.send_if_modified(|newest| std::mem::replace(newest, synced) != synced);
 
             let mut pace = locked(&flow.pace);
-            let known = pace.on_consumed(consumed, clock::now_ns());
-            known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+            let credited = pace.on_consumed(consumed, clock::now_ns());
+            credited.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
             flow.credit.notify_one();
         }
     }

@@ -47,6 +47,8 @@ struct Flow<'a> {
 }
 
 impl Sending<'_> {
+    /// Sends the root of the wanted state with a first frame, and then one frame for each request. Ends when the
+    /// receiver has finished or is silent, or when the stream fails.
     pub(super) async fn in_place(
         &self,
         incoming: &mut Incoming,
@@ -63,6 +65,8 @@ impl Sending<'_> {
             Err(why) => return refuse(outgoing, &why).await,
         };
         outgoing.send(&start).await?;
+
+        // The first frame counts as an answer that has not begun.
         let flow = Flow {
             pace: Mutex::new(pace),
             credit: Notify::new(),
@@ -81,6 +85,7 @@ impl Sending<'_> {
                 let Some(pull) = pulls.recv().await else { break };
                 frame = self.answer(pull).await;
             }
+            // Another branch ends the transfer, so that a queued refusal can still be written.
             std::future::pending().await
         };
         let silence =
@@ -95,6 +100,8 @@ impl Sending<'_> {
         ended
     }
 
+    /// Handles the receiver's messages until it has finished: credit for consumed bytes, reports of progress, and
+    /// pulls, which are queued in `asked`.
     async fn read_requests(
         &self,
         incoming: &mut Incoming,
@@ -112,6 +119,7 @@ impl Sending<'_> {
                     let mut frames = flow.in_flight();
                     let count = frames.partition_point(|(end, ..)| *end <= total);
                     for (_, bytes, began) in frames.drain(..count) {
+                        // Frames overlap in flight. The time before the previous delivery is not counted twice.
                         let busy = began.max(free_since).elapsed();
                         free_since = Instant::now();
                         self.server.compression.on_delivered(&self.feed(), bytes, busy);
@@ -142,6 +150,7 @@ impl Sending<'_> {
         }
     }
 
+    /// Makes the frame with the pages or chunks that `pull` asks for.
     async fn answer(&self, pull: Pull) -> Result<Vec<u8>, Refusal> {
         let made = self.frame(false, move |worker, root| {
             let items = match pull {
@@ -158,17 +167,22 @@ impl Sending<'_> {
         Ok(made.await?.1)
     }
 
-    /// Makes a frame of the items that `read` takes from the wanted state.
+    /// Makes a compressed frame of the items that `read` takes from the wanted state, in one job on the store's thread.
+    ///
+    /// `read` also returns a value `T` for the caller, which is passed through beside the frame. `is_first` marks the
+    /// first frame of a transfer, and affects only the choice of the compression level.
     async fn frame<T: Send + 'static>(
         &self,
         is_first: bool,
         read: impl FnOnce(&mut StoreWorker, &Root) -> Result<(T, Items), StorageError> + Send + 'static,
     ) -> Result<(T, Vec<u8>), Refusal> {
+        // The permission is checked for each frame, since the peer may lose it during the transfer.
         if !self.server.may_fetch(self.want, &self.peer) {
             return Err(Refusal::NotAllowed);
         }
         let (id, compression, feed) = (self.want.id, self.server.compression.clone(), self.feed());
-        let made = self.pack(move |worker| {
+        // `Self::pack` runs the job, and makes the store forget the state if it cannot be read.
+        let job = self.pack(move |worker| {
             // The volume may have been opened again, or have lost the state, since the last job.
             let gone = || StoreError::UnknownState { instance: STATES.to_owned(), ckpt: ckpt(id) };
             let root = worker
@@ -176,15 +190,18 @@ impl Sending<'_> {
                 .in_place()
                 .kept_root(id)?
                 .ok_or_else(|| StorageError::from(gone()))?;
-            let (result, items) = read(worker, &root)?;
-            let pack = |effort| items::pack(&items, effort).map_err(PackError::Compress);
-            Ok((result, measured(&compression, &feed, is_first, pack)?))
+            let (extra, items) = read(worker, &root)?;
+
+            // `measured` chooses the level, and records what the compression has cost.
+            let compress = |effort| items::pack(&items, effort).map_err(PackError::Compress);
+            Ok((extra, measured(&compression, &feed, is_first, compress)?))
         });
-        made.await
+        job.await
     }
 }
 
 impl Flow<'_> {
+    /// Sends each frame as the receiver's credit allows. A refusal in `frames` is sent too, and ends the transfer.
     async fn write(
         &self,
         outgoing: &mut Outgoing,
@@ -201,6 +218,7 @@ impl Flow<'_> {
                 }
                 Ok(Some(Err(why))) => return refuse(outgoing, &why).await,
                 Ok(None) => return Ok(()),
+                // The receiver waits for this board, so neither side may take the delay for silence.
                 Err(_elapsed) if self.unanswered.load(Ordering::Relaxed) > 0 => {
                     self.alive.notify_one();
                     outgoing.send(&Response::Wait).await?;

@@ -37,25 +37,26 @@ use crate::state::{StateSize, ckpt, page_bytes, state_bytes, wall_ns};
 use crate::storage::Storage;
 
 /// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `skip_if`:
-/// if the state is still this one, nothing is stored. `last`: the service stays frozen, unless this fails.
+/// if the state is still this one, nothing is stored. `is_final`: the service stays frozen, unless this fails.
 /// Blocks; call it on the store's thread.
 pub(crate) fn capture_as(
     storage: &mut Storage,
     service: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
-    last: bool,
+    is_final: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let _meter = Meter::start(service, Phase::Capture);
-    let captured = by_any_engine(storage, service, (id, skip_if), last, freezer);
+    let captured = by_any_engine(storage, service, (id, skip_if), is_final, freezer);
     captured.map_err(|failure| storage.in_place().on_capture_failure(failure))
 }
 
+/// Chooses how to capture: in place, with the write log, or by reading. The parameters are those of [`capture_as`].
 fn by_any_engine(
     storage: &mut Storage,
     service: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
-    last: bool,
+    is_final: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let mark = mark_of(service, id.epoch)?;
@@ -64,9 +65,9 @@ fn by_any_engine(
     // that it lacks.
     if let Some(server) = storage.site.log_folder().control().map_err(CaptureFailure::FileServer)? {
         if storage.choose_in_place(&mark.state, Some(&server), freezer)? {
-            return in_place(storage, Some(server), (id, skip_if), last.then_some(freezer));
+            return in_place(storage, Some(server), (id, skip_if), is_final.then_some(freezer));
         }
-        return logged::capture(storage, server, (id, skip_if), last, freezer);
+        return logged::capture(storage, server, (id, skip_if), is_final, freezer);
     }
 
     if links::is_served(service) {
@@ -77,7 +78,7 @@ fn by_any_engine(
     if storage.choose_in_place(&mark.state, None, freezer)? {
         return in_place(storage, None, (id, skip_if), None);
     }
-    by_reading(storage, &root, (id, skip_if), last, freezer)
+    by_reading(storage, &root, (id, skip_if), is_final, freezer)
 }
 
 fn in_place(
@@ -99,13 +100,17 @@ fn in_place(
 }
 
 /// Captures the ordinary folder `root` as a manifest. The service is frozen only for the second of two scans.
+///
+/// If the folder still holds the state `skip_if`, nothing is stored. `is_final` marks the service's last capture: if
+/// that succeeds, the service stays frozen, provided that the freezer wants this.
 fn by_reading(
     storage: &mut Storage,
     root: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
-    last: bool,
+    is_final: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
+    // What earlier captures have learned about the files is valid only for the same folder.
     let (store, kept) = storage.manifests.parts()?;
     let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
         Some(tracked) => kept.insert(Tracked { scanned: None, ..tracked }),
@@ -117,47 +122,53 @@ fn by_reading(
     };
 
     let folder = &mut tracked.folder;
-    let known = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
-    let may_skip = known.is_some() && !last && !freezer.writes_state();
-    if let Some(state) = known.filter(|_| may_skip && folder.is_unchanged()) {
+    // An idle folder needs no scan and no freeze, unless the freeze itself is needed: the final capture leaves the
+    // service frozen, and some freezers write a part of the state.
+    let skippable_state = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
+    let may_skip = skippable_state.is_some() && !is_final && !freezer.writes_state();
+    if let Some(state) = skippable_state.filter(|_| may_skip && folder.is_unchanged()) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
 
     // The first scan reads most of the changes while the service runs.
     let mut draft = store.begin(STATES)?;
     let began = Instant::now();
-    let first_scan = scan(folder, &mut draft, freezer, false);
+    let live_scan = scan(folder, &mut draft, freezer, false);
 
     // From here on, an error leaves chunks behind that were never stored, so the folder must be read again.
     let priority = PriorityGuard::begin();
-    let pause = first_scan.and_then(|()| Pause::begin(freezer)).inspect_err(|_| folder.doubt())?;
-    let last_scan = scan(folder, &mut draft, freezer, true);
-    if may_skip && last_scan.is_ok() {
+    let pause = live_scan.and_then(|()| Pause::begin(freezer)).inspect_err(|_| folder.doubt())?;
+    let frozen_scan = scan(folder, &mut draft, freezer, true);
+    // The folder can be marked as idle only while the service is frozen. The next capture may then skip its scans.
+    if may_skip && frozen_scan.is_ok() {
         folder.rest(wall_ns(), || freezer.shared_mappings());
     }
 
-    // Only after its last capture may the service wait for the disk.
+    // The service continues before the slow commit. Only a final capture that can still succeed keeps it frozen.
     let stayed_frozen = pause.has_lasted();
-    if !last || last_scan.is_err() || !stayed_frozen {
+    if !is_final || frozen_scan.is_err() || !stayed_frozen {
         pause.end();
     }
     drop(priority);
     let paused_for = pause.length();
 
-    let unchanged_state = last_scan.and_then(|()| {
+    // The scans may have found no change. Then the previous state is used again, and nothing is committed.
+    let unchanged_state = frozen_scan.and_then(|()| {
         check_consistent(folder.report(), stayed_frozen)?;
-        Ok(known.filter(|_| !folder.has_changed()))
+        Ok(skippable_state.filter(|_| !folder.has_changed()))
     });
     let unchanged = matches!(unchanged_state, Ok(Some(_)));
     let stored = unchanged_state.and_then(|same| match same {
         Some(state) => Ok(state.clone()),
         None => commit(folder, draft, id, tracked.state.as_ref()),
     });
+    // A capture that fails must not leave the service frozen, even if it is the final one.
     let state = stored.inspect_err(|_| {
         pause.end();
         folder.doubt();
     })?;
-    if last && !pause.stays() {
+    // The final state is durable now, and the freezer decides whether the service stays frozen.
+    if is_final && !pause.stays() {
         pause.end();
     }
 

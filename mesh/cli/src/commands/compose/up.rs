@@ -69,6 +69,7 @@ pub(super) struct PullArgs {
     quiet: bool,
 }
 
+/// Runs `compose up`: orders the project as its files describe it, and starts the chosen containers.
 pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
     let context = project.context;
     if !args.detach && !args.wait {
@@ -122,14 +123,14 @@ async fn choose(
 ) -> Outcome<Set> {
     let mut started = Set::new();
     if let Some(live) = live {
-        let present = project.revision().await?;
-        started = &Set::from_iter(in_order(&present)) - &live.stopped(&present);
-        run.stopped = present.stopped_containers();
+        let ordered_revision = project.revision().await?;
+        started = &Set::from_iter(in_order(&ordered_revision)) - &live.stopped(&ordered_revision);
+        run.stopped = ordered_revision.stopped_containers();
     }
-    let (found, planned) = preview(project, run).await?;
+    let (previewed, planned) = preview(project, run).await?;
     let wanted = if args.no_deps { named } else { with_dependencies(&planned, &named) };
     // Adding a container that `stop` has stopped would change the order, which restarts all others.
-    let keeps_order = found.change == "unchanged"
+    let keeps_order = previewed.change == "unchanged"
         && live.is_some_and(|it| !it.is_stopped())
         && !args.force_recreate
         && run.stopped.is_disjoint(&wanted);
@@ -194,6 +195,8 @@ pub(super) async fn order(project: &Project<'_>, run: &mut Run) -> Outcome<Start
     show_stuck(context, started)
 }
 
+/// Waits until each container is healthy or has ended, and fails if the project is failing.
+///
 /// A check that never passes makes its container fail, which ends the wait.
 async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
     let is_settled = |it: &ContainerView| match it.state {
@@ -205,6 +208,7 @@ async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
             let message = format!("{} is not healthy: {}", project.name(), live.view.why);
             return Err(Failure::new(Exit::Failed, "not-running", message));
         }
+        // An empty list would count as settled, although the containers may just not be reported yet.
         let has_answered =
             !live.containers.is_empty() || live.is_stopped() || live.view.job.is_some();
         if has_answered && live.containers.iter().all(is_settled) {
@@ -215,20 +219,25 @@ async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
     Ok(())
 }
 
+/// Runs `compose pull`: downloads images for the next `up`, and reports which are new. Nothing restarts.
+///
+/// It covers the named containers, or all enabled ones if none is named, unless their `pull_policy` forbids a download.
 pub(super) async fn pull(project: &Project<'_>, args: PullArgs) -> Outcome {
     let (context, name, names) = (project.context, project.name(), project.known(&args.names)?);
-    let present = match project.live().await? {
+    let ordered_revision = match project.live().await? {
         Some(_) => Some(project.revision().await?),
         None => None,
     };
-    let is_wanted = |it: &&ResolvedService| {
-        // No registry may have an image that can be built. The present order tells where it came from.
-        (names.contains(&it.name) || names.is_empty() && it.is_enabled)
-            && (!it.has_build || present.is_some())
-            && !matches!(it.pull_policy.as_deref(), Some("never" | "build"))
+    let is_wanted = |service: &&ResolvedService| {
+        // An image with `build` may exist in no registry. Only an ordered revision records where it came from, and
+        // `download` uses that to skip local images. Without such a revision, the image is left out.
+        (names.contains(&service.name) || names.is_empty() && service.is_enabled)
+            && (!service.has_build || ordered_revision.is_some())
+            && !matches!(service.pull_policy.as_deref(), Some("never" | "build"))
     };
     let tags = project.file.services.iter().filter(is_wanted).filter_map(|it| it.image.clone());
     let sentence = match &context.orders().download(name, &tags.collect()).await?[..] {
+        // --quiet suppresses only the result. The download has already happened.
         _ if args.quiet => return Ok(()),
         [] => format!("{name} is up to date."),
         new => {
