@@ -131,7 +131,8 @@ impl Stream<'_> {
 
             let mut pace = locked(&flow.pace);
             let credited = pace.on_consumed(consumed, clock::now_ns());
-            credited.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+            credited
+                .map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
             flow.credit.notify_one();
         }
     }

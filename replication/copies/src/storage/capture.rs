@@ -124,7 +124,8 @@ fn by_reading(
     let folder = &mut tracked.folder;
     // An idle folder needs no scan and no freeze, unless the freeze itself is needed: the final capture leaves the
     // service frozen, and some freezers write a part of the state.
-    let skippable_state = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
+    let skippable_state =
+        tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
     let may_skip = skippable_state.is_some() && !is_final && !freezer.writes_state();
     if let Some(state) = skippable_state.filter(|_| may_skip && folder.is_unchanged()) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });

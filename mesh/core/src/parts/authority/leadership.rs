@@ -404,12 +404,12 @@ impl Authority {
 
             // Only a board that has stored the last version gets the next version at once. So tables do not queue up at
             // a slow disk.
-            let is_due = peer.table_sent.is_none_or(|(version, sent)| {
+            let may_send_again = peer.table_sent.is_none_or(|(version, sent)| {
                 peer.durable >= version || ctx.now.since(sent) >= RESEND
             });
             // If a power cut left the last table of a move only with the former voter, neither board could be elected.
             let is_early = leadership.partner == Some(*node) && self.durable < self.table.version;
-            let sends_table = peer.durable < self.table.version && is_due && !is_early;
+            let sends_table = peer.durable < self.table.version && may_send_again && !is_early;
             if sends_table && ctx.links.is_usable(node) {
                 peer.table_sent = Some((self.table.version, ctx.now));
             }

@@ -260,9 +260,9 @@ impl Authority {
         core::iter::once(&self.table).chain(offered)
     }
 
-    /// Asks for orders that these tables name and this board lacks. It asks the voters, the boards that the
-    /// row names, and some neighbours. A master may lack orders too, if it got its table in a forced
-    /// recovery. Each order is asked for at most once in half a heartbeat.
+    /// Asks for the orders (signed specifications) that its tables name and this board lacks. It asks the voters, the
+    /// master, the boards that the row names, and some neighbours. A master may lack orders too, if it got its table in
+    /// a forced recovery. Each order is asked for at most once in half a heartbeat.
     pub(super) fn want_specs(&mut self, ctx: &mut CallContext<'_>) {
         let me = ctx.me.id();
         let missing = self.tables().flat_map(|table| ctx.specs.missing(table));

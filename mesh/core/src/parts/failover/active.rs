@@ -89,6 +89,7 @@ impl Failover {
             let known = self.assignments.get(*instance).map(|known| known.row.age());
             row.active != me && known.is_none_or(|age| age < row.age())
         };
+        // `found` has the processes that were found after a restart of the agent, and have no assignment yet.
         let here = self.assignments.keys().chain(self.found.keys());
         let gone: Vec<Instance> = here.filter(is_gone).cloned().collect();
 
@@ -111,6 +112,7 @@ impl Failover {
             report_forced_loss(ctx, &ran.row);
         }
 
+        // If the instance returns to this board, its next start must wait until this process has ended.
         let assigned = assigned.filter(Assignment::has_shim);
         let alive_epoch =
             found.map(|ran| ran.found.epoch).or(assigned.map(|ran| ran.workload.epoch));
@@ -415,7 +417,10 @@ impl Failover {
         self.start(ctx, instance, spec, phase);
     }
 
-    /// Starts an instance that may start, unless its state is lost.
+    /// Chooses the data with which an instance begins, and asks the runtime to start it under the present lease.
+    /// The caller has checked that it may start. Nothing starts if its state is lost or has not arrived yet.
+    ///
+    /// `phase` is the step that a job starts for. It is `Idle` for any other service.
     fn start(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -424,9 +429,11 @@ impl Failover {
         phase: Phase,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        // The specification decides whether the fsyncs of this process use the write log.
         assignment.log.follow(&spec);
         let Some(begin) = assignment.choose_begin(ctx, &spec) else { return };
 
+        // The row may change while the process runs, so the workload keeps the epoch and the order of this start.
         assignment.run = Run::Starting;
         assignment.workload.epoch = assignment.row.epoch;
         assignment.workload.started_by = assignment.row.spec;
@@ -443,6 +450,9 @@ impl Failover {
             spec,
             begin,
         });
+
+        // `copies` usually learns of a start from `on_started`. Two cases cannot wait for that: a job no longer rests
+        // between its runs, and a process with the write log may call fsync while it is still starting.
         if phase != Phase::Idle || assignment.log.is_used {
             self.notify_copies(instance);
         }

@@ -33,6 +33,7 @@ impl Failover {
         from: NodeId,
         claim: Claim,
     ) {
+        // A claim is compared with the committed row, so it is ignored while a change of that row is pending.
         if snapshot.reign.is_none() || snapshot.changing.contains_key(&claim.instance) {
             return;
         }
@@ -309,8 +310,9 @@ impl Failover {
         let Some(newest) = ctx.directory.newest() else { return };
         let has_ended =
             |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
-        let has_ended: Vec<Row> = newest.table.rows.iter().filter(has_ended).cloned().collect();
-        for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
+        let ended_rows: Vec<Row> = newest.table.rows.iter().filter(has_ended).cloned().collect();
+        for row in ended_rows.iter().filter(|row| !snapshot.changing.contains_key(&row.instance()))
+        {
             self.change(row, None);
         }
 
@@ -329,7 +331,8 @@ impl Failover {
         self.govern_power(ctx, snapshot);
     }
 
-    /// A standby or a future standby reports whether it could start the instance.
+    /// A standby or a future standby reports whether it could start the instance. Updates the boards to skip, and
+    /// returns the row with the standby's ability, or without an unable future standby. `None`: the row stays.
     pub(in crate::parts::failover) fn judge_ability(
         &mut self,
         ctx: &CallContext<'_>,
@@ -370,9 +373,9 @@ impl Failover {
         // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
         let is_resting = |standby| ctx.table().is_some_and(|table| table.is_resting(&standby));
         let standby_may_stay = optional || row.standby.is_some_and(is_resting);
-        let drops = !able
+        let drops_future_standby = !able
             && (standby_may_stay || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
-        drops.then(|| Row { fill: None, ..row.clone() })
+        drops_future_standby.then(|| Row { fill: None, ..row.clone() })
     }
 
     pub(in crate::parts::failover) fn change(&mut self, row: &Row, changed: Option<Row>) {

@@ -152,7 +152,7 @@ fn change_for(
         // The table only drops the board from its drained boards. `store_and_decide` has told the members to forget it.
         Action::Forget { node, .. } => Ok(ChangeOf::Drain { node: *node, drained: false }),
 
-        // The board that carries out such an order gets it from `pass`.
+        // The board that carries out such an order gets it from `forward_to_executor`.
         Action::Move(_)
         | Action::MoveTo { .. }
         | Action::Checkpoint(_)
@@ -323,12 +323,17 @@ impl Failover {
         self.send_to_master(ctx, snapshot);
     }
 
-    /// Sends waiting orders to the master, if there is a link to it.
+    /// Advances all open orders:
+    ///
+    /// 1. If another board is master, refuses the orders for new versions that this board began as master.
+    /// 2. Repeats the present step of each order, at most once in `ORDER_RETRY`.
+    /// 3. Decides about the waiting orders if this board is master, and otherwise submits them to the master.
     pub(in crate::parts::failover) fn send_to_master(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
     ) {
+        // Only a master can complete a new version. After the refusal, the sender retries with the new master.
         if snapshot.reign.is_none() && snapshot.master.is_some_and(|master| master != ctx.me.id()) {
             self.order_queue.return_new_versions(ctx);
         }
@@ -349,13 +354,16 @@ impl Failover {
         if snapshot.reign.is_some() {
             return self.decide_waiting_orders(ctx, snapshot);
         }
+        // The orders keep waiting while no master is known, or while this board is elected but cannot decide.
         let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) else { return };
         for (seq, open) in &mut self.order_queue.open {
             let Stage::Waiting(signed) = &open.stage else { continue };
+            // After the answer `NotMaster`, the order pauses so that the mesh can elect a master.
             if ctx.now < open.not_before {
                 continue;
             }
             ctx.links.want_until(master, open.until, ctx.now);
+            // Without a link to the master, the order keeps waiting for a later call.
             if ctx.send(master, Submit { seq: *seq, order: (**signed).clone() }) {
                 open.stage = Stage::WithMaster(master, signed.clone());
             }
@@ -394,8 +402,10 @@ impl Failover {
         }
     }
 
-    /// As master, lets another board or this one carry out an order.
-    fn pass(
+    /// As master, gives an order to its executor: the active of the instance, or the board that is to recover it.
+    /// The executor may be this board. Except for a checkpoint, the order stays open until the table shows its result,
+    /// or it fails.
+    fn forward_to_executor(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -403,21 +413,22 @@ impl Failover {
         order: &Order,
         signed: &SignedOrder,
     ) {
-        let passed = match executor_of(ctx, &order.action) {
-            Ok(passed) => passed,
+        let forwarded = match executor_of(ctx, &order.action) {
+            Ok(forwarded) => forwarded,
             Err(refusal) => return send_answer(ctx, requester, Err(refusal)),
         };
-        if passed.done == Done::MovedTo(passed.by) {
+        // The target of the move is the active already, so there is nothing to do.
+        if forwarded.done == Done::MovedTo(forwarded.by) {
             return send_answer(ctx, requester, Ok(()));
         }
 
         // A `run` comes here only if its new version is tried on the standby. See `decide`.
         let is_trial = matches!(order.action, Action::Run(_));
-        let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
-        let passed = Forwarded { done, ..passed };
-        let (by, epoch) = (passed.by, passed.epoch);
-        // The target of a move must first become the standby.
-        let is_due = !matches!(passed.done, Done::MovedTo(_));
+        let goal = if is_trial { Done::Tried(signed.hash()) } else { forwarded.done };
+        let forwarded = Forwarded { done: goal, ..forwarded };
+        let (executor, epoch) = (forwarded.by, forwarded.epoch);
+        // The target of a move must become the standby before the executor gets the order.
+        let awaits_target = matches!(forwarded.done, Done::MovedTo(_));
 
         let seq = if matches!(order.action, Action::Checkpoint(_)) {
             // The operator does not wait for the checkpoint, so the order does not stay open.
@@ -425,19 +436,26 @@ impl Failover {
             NO_REQUEST
         } else {
             let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
-            let in_flight = InFlight { passed, order, signed, was_named: false, is_due };
+            let in_flight = InFlight {
+                passed: forwarded,
+                order,
+                signed,
+                was_named: false,
+                is_due: !awaits_target,
+            };
             self.order_queue.open(ctx, requester, Stage::WithBoard(in_flight))
         };
 
-        if !is_due {
+        if awaits_target {
             self.prepare_move_target(ctx, snapshot, seq);
-        } else if by == ctx.me.id() {
+        } else if executor == ctx.me.id() {
             let progress = self.execute(ctx, snapshot, order, signed.pace(), epoch);
             self.order_queue.on_progress(ctx, seq, progress);
         } else {
-            ctx.links.want_until(by, ctx.now + ORDER_TIMEOUT, ctx.now);
-            give_spec(ctx, by, &order.action);
-            ctx.send(by, Pass { seq, order: signed.clone(), epoch });
+            // If this message is lost, `forward_again` repeats it while the order is open.
+            ctx.links.want_until(executor, ctx.now + ORDER_TIMEOUT, ctx.now);
+            give_spec(ctx, executor, &order.action);
+            ctx.send(executor, Pass { seq, order: signed.clone(), epoch });
         }
     }
 
@@ -491,30 +509,32 @@ impl Failover {
         self.order_queue.on_progress(ctx, id, progress);
     }
 
-    /// Sends the orders that other boards carry out once more.
+    /// Gives each forwarded order to its executor again, since that board may have had an older table. A move whose
+    /// target is not the standby yet is left out.
     fn forward_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         let me = ctx.me.id();
-        let mut mine = Vec::new();
+        let mut to_execute_here = Vec::new();
         for (seq, open) in &self.order_queue.open {
             let Stage::WithBoard(in_flight) = &open.stage else { continue };
             let InFlight { passed, order, signed, is_due: true, .. } = in_flight else { continue };
 
             let (by, epoch) = (passed.by, passed.epoch);
             if by == me {
-                mine.push((*seq, order.clone(), signed.pace(), epoch));
+                to_execute_here.push((*seq, order.clone(), signed.pace(), epoch));
             } else {
                 give_spec(ctx, by, &order.action);
                 ctx.send(by, Pass { seq: *seq, order: (**signed).clone(), epoch });
             }
         }
 
-        for (seq, order, pace, epoch) in mine {
+        for (seq, order, pace, epoch) in to_execute_here {
             let progress = self.execute(ctx, snapshot, &order, pace, epoch);
             self.order_queue.on_progress(ctx, seq, progress);
         }
     }
 
-    /// As master, makes an order durable if a row will name it by its hash. Then decides about it.
+    /// As master, makes an order durable if a row will name it by its hash. Then decides about it. An order that an
+    /// executor carries out is forwarded instead.
     fn store_and_decide(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -528,7 +548,7 @@ impl Failover {
             if ctx.table().is_some_and(|table| table.orders.contains(&order_id(&order))) {
                 return send_answer(ctx, requester, Ok(()));
             }
-            return self.pass(ctx, snapshot, requester, &order, signed);
+            return self.forward_to_executor(ctx, snapshot, requester, &order, signed);
         }
 
         if let Action::Forget { node, incarnation } = order.action {
@@ -574,7 +594,8 @@ impl Failover {
         self.order_queue.on_progress(ctx, id, Progress::Working);
     }
 
-    /// Turns an order into a change of the newest committed table.
+    /// Turns an order into a change of the newest committed table, or refuses it. The order may first have to wait
+    /// for a search for boards, for capacity, or for boards to prepare a new version.
     fn decide(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -622,7 +643,7 @@ impl Failover {
             let requester = open.asked_by;
             let Some(signed) = ctx.specs.order(&hash).cloned() else { return };
             self.order_queue.open.remove(&id);
-            return self.pass(ctx, snapshot, requester, order, &signed);
+            return self.forward_to_executor(ctx, snapshot, requester, order, &signed);
         }
 
         let order = Some(order_id(order));

@@ -67,11 +67,11 @@ pub(in crate::parts::failover) fn decide_run(
 
     // The same version again changes nothing, so the instances that run it are not restarted. But the order of a revoked
     // operator is replaced (rule `operators-end`).
-    let is_same = |known: &SpecHash| {
+    let is_reusable = |known: &SpecHash| {
         ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec))
             && !is_order_revoked(ctx, known)
     };
-    let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
+    let order = rows.iter().map(|row| row.spec).find(is_reusable).unwrap_or(hash);
     let initial_states =
         ctx.specs.order(&hash).map(SignedOrder::uploaded_states).unwrap_or_default();
 
