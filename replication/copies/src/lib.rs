@@ -22,6 +22,7 @@
 
 // All items serve only the crate `hedgerow`, and may change in any release.
 #![doc(hidden)]
+#![allow(rustdoc::private_intra_doc_links, reason = "the docs are for those who change this crate")]
 
 pub mod aside;
 pub mod board;
