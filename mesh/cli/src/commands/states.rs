@@ -148,7 +148,8 @@ pub(crate) async fn export(
     };
     if !is_stdout(&done.file) {
         context.show(&done, |done| {
-            text::wrap(&format!("State {which}, is in {}.", done.file.display()), 2)
+            let comma = if at.is_some() { "," } else { "" };
+            text::wrap(&format!("State {which}{comma} is in {}.", done.file.display()), 2)
         })?;
     }
     let Some(why) = done.doubt else { return Ok(()) };
