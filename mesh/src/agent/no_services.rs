@@ -91,7 +91,7 @@ impl Services {
 
     pub(super) fn watch(&mut self, _: &Node) {}
 
-    pub(super) fn clean_up(&self, _: &Node) {}
+    pub(super) fn clean_up(&mut self, _: &Node) {}
 
     pub(super) fn everywhere_ports(&self) -> Vec<PublishedView> {
         Vec::new()

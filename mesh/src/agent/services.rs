@@ -472,7 +472,7 @@ impl Services {
     }
 
     /// Removes the images that no service needs, and retries a postponed sweep. Called periodically.
-    pub(super) fn clean_up(&self, node: &Node) {
+    pub(super) fn clean_up(&mut self, node: &Node) {
         self.sweeper.retry(node);
         if let Some(containers) = data::needed_containers(node) {
             self.workloads.clean_up(containers);

@@ -34,7 +34,7 @@ pub struct StoreWorker {
     pub replays_log: bool,
     /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
     pub continued_by: Option<Epoch>,
-    /// The state with which the present epoch has begun, as of the last fetch.
+    /// The state with which the present epoch has begun, as of the last fetch or sweep.
     pub base: Option<CheckpointId>,
     /// Whether the placement table is known to forbid this board to take over. Only then may its copy give up its space.
     pub is_not_ready: bool,
@@ -44,7 +44,8 @@ pub struct StoreWorker {
     pub(crate) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.
     retired: Option<Epoch>,
-    /// The data of a removed service could not be set aside. The next start of the agent tries again.
+    /// The next deletion of the store is skipped, because only the store has some data. The next start of the agent tries
+    /// again.
     must_stay: bool,
     /// Whether a removed service had checkpoints in this store.
     pub has_checkpoints: bool,

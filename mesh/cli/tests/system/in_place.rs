@@ -2,6 +2,7 @@
 
 mod damage;
 mod space;
+mod unsent;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};

@@ -4,9 +4,11 @@
 #![warn(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use hedgerow_copies::aside::Aside;
 use hedgerow_copies::error::FolderError;
@@ -22,13 +24,16 @@ use hedgerow_core::interface::lineage::Preserve;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::{Fsync, is_service_name};
-use hedgerow_core::state::table::{Row, Table, Version};
+use hedgerow_core::state::table::{CheckpointId, Row, Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
 
 use crate::board::home::{COPIES, SERVICES};
 use crate::runtime::Workers;
+
+/// How often a store is checked that the node has forgotten.
+const FORGOTTEN_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Decides when a sweep is due.
 pub(super) struct Sweeper {
@@ -45,6 +50,10 @@ pub(super) struct Sweeper {
     fetched: BTreeMap<Instance, Epoch>,
     /// The instances whose stores were told that no trial is open.
     accepted: BTreeSet<Instance>,
+    /// The instances whose active this board was in the last table.
+    active_here: Vec<Instance>,
+    /// The stores that the node has forgotten, with their last checks. States from before takeovers may keep them on the disk.
+    forgotten: BTreeMap<Instance, Instant>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
@@ -58,6 +67,8 @@ pub(super) struct Sweep {
     pub(super) epochs: BTreeMap<Instance, Epoch>,
     /// The instances that begin here with a given state. Their start sets the folder aside, after it has kept an undo state.
     starting: Vec<Instance>,
+    /// The instances whose active is another board, each with the state from which its epoch has begun.
+    elsewhere: BTreeMap<Instance, CheckpointId>,
     /// See [`rewound`].
     rewound: BTreeMap<Instance, Row>,
     with_checkpoints: BTreeSet<Instance>,
@@ -76,11 +87,13 @@ impl Sweeper {
             with_checkpoints: BTreeSet::new(),
             fetched: BTreeMap::new(),
             accepted: BTreeSet::new(),
+            active_here: Vec::new(),
+            forgotten: BTreeMap::new(),
             is_due: Arc::default(),
         }
     }
 
-    /// Sweeps at the first table, and when an instance was removed or recovered.
+    /// Sweeps at the first table, and when an instance was removed or recovered, or has left this board.
     pub(super) fn watch(&mut self, node: &Node) {
         self.accept_passed_trials(node);
         for instance in node.instances_with_checkpoints() {
@@ -102,7 +115,14 @@ impl Sweeper {
         let rewound: Vec<_> = rewound(node).map(|row| (row.instance(), row.epoch)).collect();
         let has_rewound = rewound.iter().any(|it| !self.rewound.contains(it));
         self.rewound = rewound;
+
+        let active_here = table.rows.iter().filter(|row| row.active == node.id());
+        let was_active =
+            mem::replace(&mut self.active_here, active_here.map(Row::instance).collect());
+        let has_left = was_active.iter().any(|instance| !self.active_here.contains(instance));
+        self.delete_forgotten(node);
         if has_rewound
+            || has_left
             || before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none()))
         {
             self.start(node);
@@ -132,7 +152,8 @@ impl Sweeper {
     }
 
     /// Sweeps if a folder had to wait. Call it periodically.
-    pub(super) fn retry(&self, node: &Node) {
+    pub(super) fn retry(&mut self, node: &Node) {
+        self.delete_forgotten(node);
         if self.is_due.swap(false, Ordering::Relaxed) {
             self.start(node);
         }
@@ -140,6 +161,9 @@ impl Sweeper {
 
     /// Call this before an effect is executed, because the effect may replace a folder or delete a store.
     pub(super) fn before(&mut self, effect: &Effect, node: &Node) {
+        if let Effect::Start { instance, .. } | Effect::Fetch { instance, .. } = effect {
+            self.forgotten.remove(instance);
+        }
         match effect {
             Effect::Start { instance, .. } | Effect::Stop { instance, .. } => {
                 self.before_change(instance, node);
@@ -186,10 +210,52 @@ impl Sweeper {
     }
 
     fn before_forgetting(&mut self, instance: &Instance, node: &Node) {
-        if table_of(node).is_some_and(|table| table.row(instance).is_none()) {
+        let Some(table) = table_of(node) else { return };
+        let Some(&Row { epoch, base, .. }) = table.row(instance) else {
             let has_checkpoints = self.with_checkpoints.remove(instance);
-            self.put(instance, move |worker| worker.retire_store(has_checkpoints));
-        }
+            return self.put(instance, move |worker| worker.retire_store(has_checkpoints));
+        };
+
+        // After a long absence, this comes before the first sweep.
+        self.put(instance, move |worker| {
+            worker.base = Some(base);
+            worker.keep_last_run(epoch, false);
+            worker.hold_last_runs();
+            Ok(())
+        });
+        self.forgotten.insert(instance.clone(), Instant::now());
+    }
+
+    /// Deletes the stores that have stayed only for their states from before takeovers, once those have expired.
+    fn delete_forgotten(&mut self, node: &Node) {
+        let Some(table) = table_of(node) else { return };
+        let has_role =
+            |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(node.id()));
+
+        self.forgotten.retain(|instance, checked_at| {
+            // With a role, the node uses the store again.
+            let row = table.row(instance);
+            let Some(queue) = self.stores.known(instance).filter(|_| !row.is_some_and(has_role))
+            else {
+                return false;
+            };
+            let is_removed = row.is_none();
+            if !is_removed && checked_at.elapsed() < FORGOTTEN_INTERVAL {
+                return true;
+            }
+
+            // If the node has the service's file, the states age together with those from before updates.
+            *checked_at = Instant::now();
+            let age_s =
+                if node.ordered(instance).is_some() { 0 } else { FORGOTTEN_INTERVAL.as_secs() };
+            let of = instance.clone();
+            let is_queued = queue.put(move |worker| {
+                if let Err(error) = worker.delete_forgotten(is_removed, age_s) {
+                    tracing::warn!(instance = %of, %error, "old states stay for now");
+                }
+            });
+            !(is_removed && is_queued)
+        });
     }
 
     /// None until a master has informed this board which services there are.
@@ -205,6 +271,12 @@ impl Sweeper {
                 .iter()
                 .filter(|row| row.active == node.id() && row.base.is_given() && !row.retiring)
                 .map(|row| row.instance())
+                .collect(),
+            elsewhere: table
+                .rows
+                .iter()
+                .filter(|row| row.active != node.id())
+                .map(|row| (row.instance(), row.base))
                 .collect(),
             rewound: rewound(node).map(|row| (row.instance(), row.clone())).collect(),
             with_checkpoints: self.with_checkpoints.clone(),
@@ -285,6 +357,7 @@ impl Sweep {
     ) -> bool {
         let (workers, of, last) = (self.workers.clone(), instance.clone(), self.last);
         let has_checkpoints = self.with_checkpoints.contains(instance);
+        let base_elsewhere = self.elsewhere.get(instance).copied();
         // A start prepares its folder on the same thread.
         let job = move |worker: &mut StoreWorker| {
             if workers.has(&of) {
@@ -299,6 +372,10 @@ impl Sweep {
                     worker.retire(last)
                 }
             };
+            if let (Ok(()), Some(epoch), Some(base)) = (&done, epoch, base_elsewhere) {
+                worker.base = Some(base);
+                worker.keep_last_run(epoch, false);
+            }
             done.inspect_err(|error| tracing::debug!(instance = %of, %error, "its files stay"))
                 .is_ok()
         };
@@ -390,7 +467,7 @@ fn table_of(node: &Node) -> Option<&Table> {
 #[cfg(test)]
 mod tests {
     use hedgerow_core::base::id::Keypair;
-    use hedgerow_core::state::table::{CheckpointId, Generation};
+    use hedgerow_core::state::table::Generation;
 
     use super::*;
 

@@ -268,3 +268,16 @@ async fn a_run_gets_no_last_state_only_if_the_successor_has_begun_with_its_files
         assert_eq!(list.before_takeovers.len(), kept);
     }
 }
+
+#[tokio::test]
+async fn a_forgotten_store_stays_until_its_last_run_has_expired() {
+    let board = Board::after_run(SMALL).await;
+    let store = board.home.0.join("copies/shop.0");
+    on(&board.queue, |worker| worker.keep_last_run(Epoch(5), false)).await;
+
+    for (days, stays) in [(6, true), (1, false)] {
+        on(&board.queue, move |worker| worker.delete_forgotten(false, days * DAY_S)).await.unwrap();
+        assert_eq!(store.exists(), stays);
+    }
+    assert_eq!(orders(&board.home.state()), "new");
+}

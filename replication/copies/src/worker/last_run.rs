@@ -9,12 +9,13 @@ use std::io::ErrorKind;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
 
 use crate::disk::is_nearly_full;
-use crate::error::{CaptureFailure, StorageError};
+use crate::error::{CaptureFailure, FolderError, StorageError};
 use crate::folder::{EpochMarker, is_empty_in_use, links};
-use crate::kept::undo_list::{UNKNOWN, UndoState};
+use crate::kept::undo_list::{UNKNOWN, UndoList, UndoState};
 use crate::layout::STATES;
 use crate::progress::Phase;
 use crate::state::{State, ckpt};
@@ -26,11 +27,32 @@ use crate::worker::StoreWorker;
 use crate::worker::undo::state_folder;
 
 impl StoreWorker {
-    /// Call it when a state of the epoch `successor` comes. It does something only once for each run. `is_scanned`: the head
-    /// of the volume is what the folder holds.
-    pub(crate) fn keep_last_run(&mut self, successor: Epoch, is_scanned: bool) {
+    /// Call it before the store of a service that continues elsewhere is deleted. With such a state, the store stays.
+    pub fn hold_last_runs(&mut self) {
+        let list = UndoList::try_read(self.site.folder());
+        self.must_stay |= !list.is_ok_and(|list| list.before_takeovers.is_empty());
+    }
+
+    /// Deletes a store that has stayed for that reason, if its last such state is gone or its service is removed. Those
+    /// states first get `age_s` older.
+    pub fn delete_forgotten(&mut self, is_removed: bool, age_s: u64) -> Result<(), FolderError> {
+        let Ok(_store) = Folder::open(self.site.folder()) else { return Ok(()) };
+        if is_removed {
+            self.retire_store(false)?;
+        } else {
+            self.storage.expire_undo_states(age_s, self.storage.catalog.update_days, None)?;
+            self.hold_last_runs();
+        }
+        Ok(self.keep(&[])?)
+    }
+
+    /// Call it when another board has the epoch `successor`. It does something only once for each run. `is_scanned`: the
+    /// head of the volume is what the folder holds.
+    pub fn keep_last_run(&mut self, successor: Epoch, is_scanned: bool) {
         let service = &self.site.service;
         let Ok(Some(mark)) = EpochMarker::read(service) else { return };
+        // A store is deleted only after this call has been made for it.
+        let Ok(_store) = Folder::open(self.site.folder()) else { return };
         let has_ended = mark.epoch < successor && !links::may_run(service);
         let is_wanted = self.storage.catalog.update_days > 0 && !is_unpassed(service, mark.epoch);
         if !has_ended || !is_wanted || self.storage.catalog.undo_list().last_run == Some(mark.epoch)

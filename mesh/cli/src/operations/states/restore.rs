@@ -35,8 +35,8 @@ pub(crate) async fn restore(
 ) -> Outcome<OrderResult<Restored>> {
     let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
-    let kept = listed.as_ref().map(|it| [&it.before_updates[..], &it.before_takeovers].concat());
-    let kept = kept.unwrap_or_default();
+    let kept = listed.as_ref().map(|it| it.before_updates.clone()).unwrap_or_default();
+    let left_behind = listed.as_ref().map(|it| it.before_takeovers.clone()).unwrap_or_default();
     let (id, found) = match wanted {
         // The board that runs the service says what is wrong if it does not have this state.
         At::State(id) => {
@@ -58,19 +58,22 @@ pub(crate) async fn restore(
             (chosen.id, chosen.stored)
         }
     };
-    let kept = kept.iter().find(|it| it.state == format!("{}.{}", id.epoch.0, id.seq));
-    if id.is_given() && found.is_none() && kept.is_none() {
+    let state = format!("{}.{}", id.epoch.0, id.seq);
+    let kept = kept.iter().find(|it| it.state == state);
+    let is_left_behind = left_behind.iter().any(|it| it.state == state);
+    if id.is_given() && found.is_none() && kept.is_none() && !is_left_behind {
         // The master would accept the order, and the service would wait for an upload.
         let list = context.command(&format!("states {name}"));
         let message = format!("no board has the state 0.{} of {name}. `{list}` lists them", id.seq);
         return Err(Failure::new(Exit::NotFound, "no-such-state", message));
     }
-    let is_on_active = found.as_ref().is_none_or(|it| it.board_role() == BoardRole::Active);
+    let is_on_active =
+        !is_left_behind && found.as_ref().is_none_or(|it| it.board_role() == BoardRole::Active);
     context.orders().restore_state(&name.to_string(), id, is_on_active).await?;
     let done = Restored {
         done: "restored",
         object: name.to_string(),
-        state: format!("{}.{}", id.epoch.0, id.seq),
+        state,
         at: kept.map(|it| it.at).or(found.and_then(|found| found.at)),
     };
     let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();

@@ -197,35 +197,6 @@ fn take_over_with_damaged_log(report: &str, damage: impl FnOnce(&Path, u64)) {
     });
 }
 
-#[test]
-fn writes_that_a_takeover_leaves_behind_can_be_exported_and_restored() {
-    for environment in [DEFAULT, NEVER] {
-        let Some(mut cluster) = with_notes(environment) else { return };
-        let (active, standby) = protected(&cluster);
-        write(&cluster, active, "echo old | tee word > data; sync word data .");
-        let sent = content(&live_folder(&cluster, active));
-
-        cluster.cut_power(standby);
-        write(&cluster, active, "echo unsent > word");
-        let unsent = content(&live_folder(&cluster, active));
-        cluster.cut_power(active);
-        cluster.up(standby);
-        until_runs_on(&cluster, standby);
-        assert!(content(&live_folder(&cluster, standby)) == sent);
-
-        cluster.up(active);
-        let kept = || cluster.boards[0].states("notes")["before_takeovers"][0]["state"].clone();
-        until("the former active has kept its data", || kept().is_string());
-        let state = kept().as_str().unwrap().to_owned();
-        protected(&cluster);
-        assert!(cluster.boards[0].text(&["states", "notes"]).out.contains(&state));
-        assert!(exported(&cluster.boards[0], &["--at", &state]) == unsent);
-
-        cluster.boards[0].json(&["restore", "notes", "--at", &state]);
-        assert!(content(&live_folder(&cluster, standby)) == unsent);
-    }
-}
-
 /// The segment of a board's received log that has these bytes, and their offset.
 fn find_in_log(cluster: &Cluster, board: usize, wanted: &[u8]) -> Option<(PathBuf, u64)> {
     let inbox = cluster.boards[board].home.join("copies/notes.0/.log/inbox");

@@ -1,18 +1,26 @@
 //! The states from before updates and takeovers in the answer of `states`.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use futures::future::join_all;
 use hedgerow_copies::kept::undo_list::UndoState;
 use hedgerow_copies::state::ckpt;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::record::Name;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::super::states::{row_of, with_names};
 use crate::agent::{AskError, Client};
 use crate::remote::undo::Question;
+
+/// So many boards without a role in the service are asked for states from before takeovers.
+const OTHERS_MAX: usize = 30;
+/// Such a board must not delay the answer for long.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The stored states of a service, with the fields that `StatesView` lacks. In JSON, both are one flat object.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -79,16 +87,22 @@ impl Client {
         let of = name.clone();
         let boards = self.query(move |_, node| {
             let row = row_of(node, &node.directory().instance_named(&of));
-            with_names(
-                node,
-                row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten(),
-            )
+            let own = row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten();
+            let own: Vec<NodeId> = own.collect();
+            let others = node.members().up().map(|(id, _)| *id).filter(|id| !own.contains(id));
+            let others = with_names(node, others.take(OTHERS_MAX));
+            (with_names(node, own.into_iter()), others)
         });
-        let boards = boards.await?;
+        let (boards, others) = boards.await?;
+
         let question = Question { wants_advice: false, wants_space: true };
         let asked =
             join_all(boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, question)));
-        let (reply, listings) = tokio::join!(self.answer(Command::States(name.clone())), asked);
+        let others_asked = join_all(others.iter().map(|(board, _)| {
+            timeout(OTHERS_TIMEOUT, self.ask_for_undo(*board, &name, Question::default()))
+        }));
+        let (reply, listings, other_listings) =
+            tokio::join!(self.answer(Command::States(name.clone())), asked, others_asked);
         let Reply::States(base) = reply? else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
 
@@ -96,6 +110,11 @@ impl Client {
         for ((_, board), listing) in boards.iter().zip(listings) {
             let listing = listing.unwrap_or_default();
             updates.extend(listing.states.into_iter().map(|it| (it, board)));
+            takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
+        }
+        // A former active may have no role any more.
+        for ((_, board), listing) in others.iter().zip(other_listings) {
+            let listing = listing.ok().flatten().unwrap_or_default();
             takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
         }
         let (before_updates, before_takeovers) = (views_of(updates), views_of(takeovers));
