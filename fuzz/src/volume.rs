@@ -21,10 +21,11 @@ use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
 
 /// Takes the bytes as the pages of a peer, as changes of a state's rows, as damage to an index or to the parts of a
-/// state, as the file of a guard, as a write log, as a frame of a transfer, or as the requests of a receiver.
+/// state, as the file of a guard, as a write log, as a frame of a transfer, as the requests of a receiver, or as
+/// changes of a delta.
 pub fn volume(data: &[u8]) {
     let mut input = Bytes(data);
-    match input.below(8) {
+    match input.below(9) {
         0 => assert!(matches!(pages(input), Ok(()) | Err(Error::BadPeer(_)))),
         1 => changed_rows(input).expect("a checked state can be used"),
         2 => assert!(matches!(damaged_index(input), Ok(()) | Err(Error::Damaged(_)))),
@@ -38,7 +39,8 @@ pub fn volume(data: &[u8]) {
             frames::rows(input),
             Ok(()) | Err(Error::Invalid(_) | Error::BadPeer(_))
         )),
-        _ => frames::pulls(input).expect("no request makes a sender doubt its volume"),
+        7 => frames::pulls(input).expect("no request makes a sender doubt its volume"),
+        _ => frames::deltas(input).expect("no delta makes a receiver doubt its volume"),
     }
 }
 
@@ -213,6 +215,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("frame".to_owned(), frames::rows_seed()),
         ("pulls".to_owned(), frames::pulls_seed()),
         ("pages".to_owned(), pages),
+        ("delta".to_owned(), vec![8, 0, 0, 5, 0, 60, 0, 1, 0, 1]),
         ("other-owner".to_owned(), vec![1, 0, 1, 7, 9]),
         ("copied-values".to_owned(), vec![1, 4, 20, 20, 0, 4, 40, 40, 0]),
         ("damaged-head".to_owned(), vec![2, 20, 16, 1, 0, 1]),

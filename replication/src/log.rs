@@ -34,6 +34,8 @@ pub use self::error::LogError;
 pub use self::inbox::Inbox;
 #[doc(hidden)]
 pub use self::inbox::check_slice;
+#[doc(hidden)]
+pub use self::record::changes_in;
 pub use self::replay::{Replayed, for_each_change, for_each_change_on, replay, replay_from};
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Ranges;

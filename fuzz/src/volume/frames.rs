@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use hedgerow_replication::CkptId;
 use hedgerow_replication::delta::Effort;
 use hedgerow_replication::vfs::MemVfs;
-use hedgerow_volume::state::{self, CHUNK};
+use hedgerow_volume::delta::{self, NEW_CHUNKS_MAX, Window, WindowEncoder};
+use hedgerow_volume::state::{self, CHUNK, View};
 use hedgerow_volume::tree::Trees;
 use hedgerow_volume::volume::Slot;
 use hedgerow_volume::{Error, Result, frame};
 
 use super::streams::empty_volume;
-use super::{CHANGES_MAX, SAMPLE, build, fold};
+use super::{CHANGES_MAX, SAMPLE, build, flip_bits, fold};
 use crate::bytes::{Bytes, put_piece};
 
 /// A frame is refused, or keeps its items when it is sent on. Taken as changed rows, they are refused or give a valid
@@ -45,6 +47,31 @@ pub(super) fn pulls(mut input: Bytes<'_>) -> Result<()> {
                 Err(error) => return Err(error),
             }
         }
+    }
+    Ok(())
+}
+
+/// A changed delta is refused, or gives chunks within the limits. Each piece of the input changes one of its items.
+pub(super) fn deltas(mut input: Bytes<'_>) -> Result<()> {
+    let (mut volume, base) = (empty_volume()?, CkptId { epoch: 1, seq: 1 });
+    let state = build(volume.trees(), &SAMPLE.new)?;
+    fold(&mut volume, &state)?;
+    volume.keep(base)?;
+
+    let has_content = |number: &u64| matches!(state.chunk(*number, 0), Ok(Some(_)));
+    let number = (0..state.totals()?.next).find(has_content).expect("the sample has a file");
+    let slot = Slot::new(number, 0);
+    let moved = [b"new", &volume.read(&state, slot)?[..]].concat();
+    let new = [(slot, moved[..moved.len().min(CHUNK as usize)].to_vec())];
+    let mut encoder = WindowEncoder::indexed(Window::new(base, number, 0..CHUNK));
+    let intact = encoder.encode(&mut volume.reader(), &new, Effort::Fastest)?;
+
+    let mut items = frame::unpack(&intact).expect("a delta is a frame");
+    items.iter_mut().for_each(|item| flip_bits(item, Bytes(input.piece())));
+    match delta::decode(&mut volume.reader(), &frame::pack(&items, Effort::Fastest)?.0) {
+        Ok(chunks) => assert!(chunks.len() <= NEW_CHUNKS_MAX),
+        Err(Error::Invalid(_) | Error::BadPeer(_)) => {}
+        Err(error) => return Err(error),
     }
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! The compression level ("effort") for deltas: one controller for each receiver, and its description for `status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::Instance;
 use hedgerow_replication::delta::{Effort, Governor};
+use rustix::thread::sched_getaffinity;
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::messages::Progress;
@@ -54,8 +57,7 @@ struct Choice {
 
 impl Compression {
     pub(crate) fn new() -> Self {
-        let name = std::env::var(FIXED).unwrap_or_default();
-        let fixed = Effort::ALL.into_iter().find(|effort| effort.name() == name);
+        let (name, fixed) = (std::env::var(FIXED).unwrap_or_default(), fixed_effort());
         if fixed.is_none() && !name.is_empty() {
             tracing::warn!(name, "{FIXED} is ignored: use fastest, fast, normal or smallest");
         }
@@ -69,6 +71,21 @@ impl Compression {
         for peer in to {
             feeds.entry((instance.clone(), *peer)).or_default();
         }
+    }
+
+    /// Chooses a compression level, and measures how `make` makes a frame. `make` also returns the level that it has used.
+    pub(crate) fn measured<E>(
+        &self,
+        feed: &Feed,
+        is_first: bool,
+        make: impl FnOnce(Effort) -> Result<(Vec<u8>, Effort), E>,
+    ) -> Result<Vec<u8>, E> {
+        let (level, stopwatch) = (self.choose(feed, is_first), Stopwatch::start());
+        let (frame, level) = make(level)?;
+
+        let Cost { cpu, wall } = stopwatch.stop();
+        self.on_frame(feed, level, frame.len(), cpu, wall);
+        Ok(frame)
     }
 
     /// The compression level for the next frame.
@@ -142,5 +159,80 @@ impl Compression {
 
     fn feeds(&self) -> MutexGuard<'_, BTreeMap<Feed, Choice>> {
         self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The compression level that the operator has set.
+pub(crate) fn fixed_effort() -> Option<Effort> {
+    let name = std::env::var(FIXED).ok()?;
+    Effort::ALL.into_iter().find(|effort| effort.name() == name)
+}
+
+/// Measures work on one thread.
+pub(crate) struct Stopwatch {
+    cpu: Duration,
+    began: Instant,
+}
+
+/// What a [`Stopwatch`] has measured.
+pub(crate) struct Cost {
+    pub(crate) cpu: Duration,
+    pub(crate) wall: Duration,
+}
+
+impl Stopwatch {
+    pub(crate) fn start() -> Self {
+        Self { cpu: thread_cpu(), began: Instant::now() }
+    }
+
+    pub(crate) fn stop(self) -> Cost {
+        let cpu = thread_cpu().saturating_sub(self.cpu);
+        // The agent may have priority. Time that it takes from other programs is not spare.
+        let wall = self.began.elapsed().max(cpu.mul_f64(threads_per_core().unwrap_or(1.0)));
+        Cost { cpu, wall }
+    }
+}
+
+/// The number of runnable threads of all programs, divided by the number of cores.
+fn threads_per_core() -> Option<f64> {
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let running: u32 = load.split([' ', '/']).nth(3)?.parse().ok()?;
+    Some(f64::from(running) / f64::from(sched_getaffinity(None).ok()?.count().max(1)))
+}
+
+fn thread_cpu() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// Measures the link by the frames that the receiver has not consumed yet.
+#[derive(Debug, Default)]
+pub(crate) struct InFlight {
+    frames: VecDeque<SentFrame>,
+    last_delivery: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct SentFrame {
+    /// Its place among all bytes of the stream.
+    span: Range<u64>,
+    began: Instant,
+}
+
+impl InFlight {
+    /// Call it just before these bytes of the stream are sent.
+    pub(crate) fn on_sending(&mut self, span: Range<u64>) {
+        self.frames.push_back(SentFrame { span, began: Instant::now() });
+    }
+
+    /// The receiver has consumed `total` bytes. Calls `on_delivered` with the length of each frame that is complete now,
+    /// and with the time that the link was busy for it.
+    pub(crate) fn on_consumed(&mut self, total: u64, mut on_delivered: impl FnMut(u64, Duration)) {
+        let count = self.frames.partition_point(|frame| frame.span.end <= total);
+        for SentFrame { span, began } in self.frames.drain(..count) {
+            // Frames overlap in flight. The time before the previous delivery is not counted twice.
+            let busy = self.last_delivery.map_or(began, |last| last.max(began)).elapsed();
+            self.last_delivery = Some(Instant::now());
+            on_delivered(span.end - span.start, busy);
+        }
     }
 }

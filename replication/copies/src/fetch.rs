@@ -121,6 +121,7 @@ impl Fetcher {
             instance: job.instance.clone(),
             id: job.id,
             held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
+            accepts_deltas: true,
         };
         let Ok(_permit) = streams.permits.acquire().await else {
             return Err(BulkError::Closed.into());
@@ -135,9 +136,10 @@ impl Fetcher {
             Response::Begin { header_bytes, all } => {
                 Ok(legacy::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
             }
-            Response::Root { hash, base } => {
+            Response::Root { hash, base, has_deltas } => {
+                let offer = in_place::Offer { hash, base, has_deltas };
                 let (fetched, is_reusable) =
-                    Box::pin(in_place::receive(&queue, job, &mut channel, hash, base)).await?;
+                    Box::pin(in_place::receive(&queue, job, &mut channel, offer)).await?;
                 if !is_reusable {
                     return Ok(fetched);
                 }

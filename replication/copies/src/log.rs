@@ -10,6 +10,7 @@
 //! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
 //! The [ledger](hedgerow_core::policy::ledger) decides when an fsync is answered. See `docs/design/fsync.md`.
 
+mod deltas;
 mod ends;
 pub(crate) mod feed;
 pub(crate) mod inbox;
@@ -17,6 +18,8 @@ mod messages;
 mod push;
 mod reader;
 mod receive;
+#[cfg(test)]
+mod tests;
 
 pub use self::ends::log_ends;
 pub use self::feed::{Feeds, Repair};

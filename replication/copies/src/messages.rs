@@ -31,6 +31,9 @@
 //!   Finished ──▶                            the state is durable
 //! ```
 //!
+//! If both boards set their flag for it, the first frame and the answers to `Pull::Deltas` also have
+//! [deltas of files](hedgerow_volume::delta).
+//!
 //! A message is a u32 LE length and a value in the node's own codec. The bytes of a transfer come raw, since
 //! a message or the header says how many there are. Every length is checked before memory is allocated for it.
 
@@ -109,6 +112,8 @@ pub enum Pull {
     Pages(List<Blob<{ KEY_BYTES_MAX + 1 }>, PAGES_MAX>),
     /// Chunks, by file number and index.
     Chunks(List<(u64, u64), SLOTS_MAX>),
+    /// The same, but the answer may have deltas instead of some of these items.
+    Deltas(List<(u64, u64), SLOTS_MAX>),
 }
 
 /// The part of the chunks that a receiver has, and its estimate for the others.
@@ -140,6 +145,8 @@ pub struct Want {
     pub(crate) id: CheckpointId,
     /// Complete states that the receiver has, newest last.
     pub(crate) held: List<HeldState, HELD_MAX>,
+    /// Whether the receiver can decode deltas of files.
+    pub(crate) accepts_deltas: bool,
 }
 
 /// A state by name and content.
@@ -183,6 +190,8 @@ pub enum Response {
         hash: [u8; 32],
         /// The frame has the rows that differ from this state. Without one it is empty.
         base: Option<HeldState>,
+        /// Whether deltas may replace rows in the frame, and [`Pull::Deltas`] is allowed.
+        has_deltas: bool,
     },
 }
 

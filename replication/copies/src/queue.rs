@@ -136,7 +136,7 @@ impl StoreWorkers {
         self.services.join(instance.to_string())
     }
 
-    fn folder(&self, instance: &Instance) -> PathBuf {
+    pub(crate) fn folder(&self, instance: &Instance) -> PathBuf {
         self.root.join(format!("{}.{}", instance.service, instance.ordinal))
     }
 

@@ -73,7 +73,7 @@ fn set_aside(home: &Home, reason: &str) -> Vec<String> {
     all.map(|entry| fs::read_to_string(entry.path().join("orders")).unwrap()).collect()
 }
 
-fn shop() -> Instance {
+pub(crate) fn shop() -> Instance {
     Instance { service: Name::capped("shop"), ordinal: 0 }
 }
 

@@ -59,6 +59,22 @@ pub(super) fn is_omitted(encoded: &[u8]) -> bool {
     BodyReader::body_of(encoded).byte() == Some(OMITTED)
 }
 
+/// The changes in records that begin at `at`, each with the offset of its record in `records`. It verifies no checksum,
+/// and skips what it cannot decode.
+#[doc(hidden)]
+pub fn changes_in(records: &[u8], at: Position) -> impl Iterator<Item = (usize, Change<'_>)> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let (start, encoded) = (end, first(&records[end..])?);
+            end += encoded.len();
+            if let Ok(Record::Change(change)) = decode(encoded, at.after(start)) {
+                return Some((start, change));
+            }
+        }
+    })
+}
+
 impl Change<'_> {
     /// For a write whose record begins at `at`: where a [`Writer`](super::Writer) has put its bytes.
     #[doc(hidden)]

@@ -21,15 +21,20 @@ pub fn pack(items: &[Vec<u8>], effort: Effort) -> std::io::Result<(Vec<u8>, Effo
         plain.extend_from_slice(&(item.len() as u32).to_le_bytes());
         plain.extend_from_slice(item);
     }
+    compress(&plain, effort)
+}
+
+/// Compresses bytes with zstd. Also returns the compression level that was used.
+pub fn compress(plain: &[u8], effort: Effort) -> std::io::Result<(Vec<u8>, Effort)> {
     // The lowest level skips photos and encrypted data quickly. A higher one would gain nothing there.
-    let fastest = zstd::bulk::compress(&plain, 1)?;
+    let fastest = zstd::bulk::compress(plain, 1)?;
     let level = match effort {
         _ if fastest.len() >= plain.len() / 16 * 15 => return Ok((fastest, Effort::Fastest)),
         Effort::Fastest | Effort::Fast => return Ok((fastest, Effort::Fastest)),
         Effort::Normal => 6,
         Effort::Smallest => 12,
     };
-    Ok((std::cmp::min_by_key(fastest, zstd::bulk::compress(&plain, level)?, Vec::len), effort))
+    Ok((std::cmp::min_by_key(fastest, zstd::bulk::compress(plain, level)?, Vec::len), effort))
 }
 
 /// The items of a frame from a peer. None if it is malformed, or exceeds a limit.

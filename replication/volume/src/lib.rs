@@ -2,6 +2,7 @@
 //!
 //! This is an inner crate of Hedgerow. Its interface changes without notice.
 
+pub mod delta;
 mod error;
 mod fold;
 pub mod follow;

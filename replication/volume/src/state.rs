@@ -22,7 +22,7 @@ use hedgerow_replication::chunk::CHUNK_BYTES;
 use hedgerow_replication::log::Stamp;
 
 pub use self::check::check;
-pub use self::diff::{Difference, chunk_diff, diff, diff_from};
+pub use self::diff::{Difference, chunk_diff, chunk_rows, diff, diff_from, rewritten_chunks};
 pub use self::edit::{Editor, empty};
 pub(crate) use self::rebuild::{Numbers, Queue, Rebuild};
 pub(crate) use self::rows::Value;

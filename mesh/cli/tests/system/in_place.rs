@@ -1,6 +1,7 @@
 //! States in place: the state folder is the only copy of the data on a board.
 
 mod damage;
+mod deltas;
 mod space;
 mod unsent;
 

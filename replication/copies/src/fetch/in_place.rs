@@ -2,6 +2,7 @@
 //!
 //! Staged chunks stay if the stream breaks, also for a newer state. Only the fold is one long job of the store.
 
+mod deltas;
 mod link;
 mod session;
 mod space;
@@ -15,7 +16,7 @@ use hedgerow_core::base::bounded::{Blob, List};
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_network::swarm::BulkError;
 use hedgerow_sys::tasks::spawn_blocking;
-use hedgerow_volume::tree::{Hash, Root};
+use hedgerow_volume::tree::{Edit, Hash, Root};
 use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, state};
 
@@ -36,13 +37,20 @@ const INDEX_BYTES_MAX: u64 = 16 << 30;
 /// A shorter transfer shows no progress.
 const SHOWN_AFTER: Duration = Duration::from_secs(3);
 
+/// The sender's first answer. See [`Response::Root`](crate::messages::Response::Root).
+#[derive(Clone, Copy)]
+pub(super) struct Offer {
+    pub(super) hash: Hash,
+    pub(super) base: Option<HeldState>,
+    pub(super) has_deltas: bool,
+}
+
 /// Also returns whether the stream can be used again.
 pub(super) async fn receive(
     queue: &Queue,
     job: &Job,
     channel: &mut Channel,
-    hash: Hash,
-    base: Option<HeldState>,
+    offer: Offer,
 ) -> Result<(Transferred, bool), FetchError> {
     let activity = Arc::new(Activity::default());
     let (mut link, driver) = Link::new(channel, &activity);
@@ -54,7 +62,7 @@ pub(super) async fn receive(
         cancel_guard: CancelOnDrop::default(),
     };
     let work = async move {
-        match receiver.receive(&mut link, hash, base).await {
+        match receiver.receive(&mut link, offer).await {
             Err(error) => Err(receiver.recover(error).await),
             fetched => fetched,
         }
@@ -72,13 +80,8 @@ struct Receiver<'a> {
 }
 
 impl Receiver<'_> {
-    async fn receive(
-        &self,
-        link: &mut Link,
-        hash: Hash,
-        base: Option<HeldState>,
-    ) -> Result<Transferred, FetchError> {
-        let (head, root) = self.fetch_index(link, hash, base).await?;
+    async fn receive(&self, link: &mut Link, offer: Offer) -> Result<Transferred, FetchError> {
+        let (head, root) = self.fetch_index(link, offer).await?;
         let (activity, target) = (self.activity.clone(), root.clone());
         // This only reads, and takes minutes for a million files.
         let checked = spawn_blocking(move || {
@@ -88,7 +91,7 @@ impl Receiver<'_> {
         let demand =
             checked.await.map_err(|_| StorageError::Stuck(self.job.instance.clone()))??;
         let full = self.run(move |session, worker| session.aim(worker, root, demand)).await?;
-        self.fetch_chunks(link, demand).await?;
+        self.fetch_chunks(link, demand, offer.has_deltas).await?;
         let id = self.job.id;
         let stored = self.run(move |session, worker| {
             session.keep(worker)?;
@@ -98,13 +101,9 @@ impl Receiver<'_> {
     }
 
     /// Returns the head, and the peer's state, which is not checked yet.
-    async fn fetch_index(
-        &self,
-        link: &mut Link,
-        hash: Hash,
-        base: Option<HeldState>,
-    ) -> Result<(Root, Root), FetchError> {
-        let rows = link.answer().await?;
+    async fn fetch_index(&self, link: &mut Link, offer: Offer) -> Result<(Root, Root), FetchError> {
+        let Offer { hash, base, has_deltas } = offer;
+        let rows = self.changed_rows(&link.answer().await?, has_deltas).await?;
         let begun = self.run(move |_, worker| {
             let common = base.map_or(Ok(None), |it| worker.storage.in_place().kept_root(it.id))?;
             let volume = worker.storage.volume()?;
@@ -113,7 +112,7 @@ impl Receiver<'_> {
                 if volume.head().is_empty() { state::empty(trees)? } else { volume.head().clone() };
             // Any tree is a correct base. The closer it is, the fewer pages are fetched.
             let base = match common {
-                Some(it) => trees.apply(&it, items::to_edits(&items::unpack(&rows)?).map(Ok))?,
+                Some(it) => trees.apply(&it, rows.into_iter().map(Ok))?,
                 None => volume.target().unwrap_or(&head).clone(),
             };
             Ok((head, trees.import(&base, hash, INDEX_BYTES_MAX)))
@@ -132,8 +131,8 @@ impl Receiver<'_> {
                 let frame = link.answer().await?;
                 let received = self.run(move |session, worker| {
                     let mut bytes = 0;
-                    for (request, page) in answers(&group, &frame)? {
-                        import = import.receive(request, &page)?;
+                    for (request, page) in answers(&group, items::unpack(&frame)?)? {
+                        import = import.receive(&request, &page)?;
                         bytes += page.len() as u64;
                     }
                     session.write_back(worker, bytes).map(|()| import)
@@ -143,7 +142,27 @@ impl Receiver<'_> {
         }
     }
 
-    async fn fetch_chunks(&self, link: &mut Link, demand: Demand) -> Result<(), FetchError> {
+    /// The rows in the first frame, and those that its deltas replace.
+    async fn changed_rows(&self, frame: &[u8], has_deltas: bool) -> Result<Vec<Edit>, FetchError> {
+        let mut items = items::unpack(frame)?;
+        let deltas = if has_deltas { items::take_deltas(&mut items)? } else { Vec::new() };
+
+        let mut rows = Vec::from_iter(items::to_edits(&items));
+        for delta in deltas {
+            let decoded = self.run(move |session, worker| {
+                Ok(session.pushed.add(worker.storage.volume()?, delta))
+            });
+            rows.extend(decoded.await?);
+        }
+        Ok(rows)
+    }
+
+    async fn fetch_chunks(
+        &self,
+        link: &mut Link,
+        demand: Demand,
+        mut wants_deltas: bool,
+    ) -> Result<(), FetchError> {
         let mut next = Some(Slot::default());
         let (mut planned, mut asked) = (VecDeque::<Vec<Chunk>>::new(), VecDeque::new());
         let (mut examined, mut done, mut first_answer) = (0, 0, None);
@@ -151,8 +170,9 @@ impl Receiver<'_> {
             let may_ask = asked.len() < PULLS_MAX;
             if may_ask && let Some(chunks) = planned.pop_front() {
                 let slots = chunks.iter().map(|it| (it.slot.number, it.slot.index));
-                link.ask(Pull::Chunks(List::capped(slots))).await;
-                asked.push_back(chunks);
+                let pull = if wants_deltas { Pull::Deltas } else { Pull::Chunks };
+                link.ask(pull(List::capped(slots))).await;
+                asked.push_back((chunks, wants_deltas));
             } else if may_ask && let Some(from) = next {
                 let lacking;
                 (lacking, next) =
@@ -161,13 +181,19 @@ impl Receiver<'_> {
                 examined += count;
                 done += count.saturating_sub(lacking.len() as u64);
                 planned.extend(split(lacking, session::BATCH_CHUNKS, FRAME_BYTES, |it| it.len));
-            } else if let Some(chunks) = asked.pop_front() {
+            } else if let Some((chunks, has_deltas)) = asked.pop_front() {
                 let frame = link.answer().await?;
-                done += chunks.len() as u64;
+                let count = chunks.len() as u64;
+                if let Some(undecoded) = self.stage(chunks, frame, has_deltas).await? {
+                    // The old content is missing or damaged here. A scrub reports damage.
+                    wants_deltas = false;
+                    planned.push_front(undecoded);
+                    continue;
+                }
+
+                done += count;
                 // What earlier attempts have staged says nothing about the speed.
                 first_answer.get_or_insert((Instant::now(), done));
-                self.run(move |session, worker| session.put(worker, answers(&chunks, &frame)?))
-                    .await?;
             } else {
                 return Ok(());
             }
@@ -179,6 +205,32 @@ impl Receiver<'_> {
                 });
             }
         }
+    }
+
+    /// Stages the answer to a request for `chunks`. Gives them back if a delta cannot be decoded.
+    async fn stage(
+        &self,
+        chunks: Vec<Chunk>,
+        frame: Vec<u8>,
+        has_deltas: bool,
+    ) -> Result<Option<Vec<Chunk>>, FetchError> {
+        let staged = self.run(move |session, worker| {
+            let mut items = items::unpack(&frame)?;
+            let deltas = if has_deltas { items::take_deltas(&mut items)? } else { Vec::new() };
+
+            let mut plain = chunks.clone();
+            let volume = worker.storage.volume()?;
+            let Ok(decoded) = deltas::take_chunks(volume, &deltas, &mut plain) else {
+                return Ok(Some(chunks));
+            };
+
+            let mut all = answers(&plain, items)?;
+            all.extend(decoded);
+            // The disk writes ascending chunks fastest.
+            all.sort_by_key(|(chunk, _)| chunk.slot);
+            session.put(worker, all).map(|()| None)
+        });
+        staged.await
     }
 
     /// Removes the cause of an error, so that the next attempt can succeed. Returns the error to report.
@@ -221,12 +273,11 @@ impl Receiver<'_> {
 }
 
 /// Each request with its item of the frame.
-fn answers<'a, T>(requests: &'a [T], frame: &[u8]) -> Result<Vec<(&'a T, Vec<u8>)>, WireError> {
-    let items = items::unpack(frame)?;
+fn answers<T: Clone>(requests: &[T], items: Vec<Vec<u8>>) -> Result<Vec<(T, Vec<u8>)>, WireError> {
     if items.len() != requests.len() {
         return Err(WireError::Garbled("a frame that does not answer its request".to_owned()));
     }
-    Ok(requests.iter().zip(items).collect())
+    Ok(requests.iter().cloned().zip(items).collect())
 }
 
 /// Makes groups that keep both limits.

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::deltas::Bases;
 use super::ends::{for_log, for_node};
 use super::push::Push;
 use crate::layout::{LogFolder, is_absent};
@@ -187,6 +188,7 @@ impl Feeds {
             instance: instance.clone(),
             epoch,
             folder: self.stores.log_folder(instance),
+            bases: Bases::of(&self.stores, instance),
             end: watch::Sender::new(None),
             shared: Mutex::new(Shared { is_running, ..Shared::default() }),
             changed: Notify::new(),
@@ -247,6 +249,7 @@ pub(super) struct Feed {
     pub(super) instance: Instance,
     pub(super) epoch: Epoch,
     pub(super) folder: LogFolder,
+    pub(super) bases: Bases,
     /// The position up to which the streams may send.
     pub(super) end: watch::Sender<Option<Position>>,
     shared: Mutex<Shared>,

@@ -4,7 +4,6 @@
 //! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -21,8 +20,9 @@ use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{Access, access};
 use tokio::sync::watch;
 
+use super::deltas::Bases;
 use super::ends::for_node;
-use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
+use super::messages::{BATCH_BYTES, BATCH_BYTES_MAX, Receipt, Records};
 use crate::damage::confirmed::Confirmed;
 use crate::layout::LogFolder;
 use crate::locked;
@@ -43,6 +43,8 @@ const SPARE_BYTES_MAX: u64 = 64 << 20;
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// One such check reads about 1 MiB for each slice.
 const CHECKED_SLICES_MAX: u32 = 8;
+/// The deltas between two receipts. A short delta can stand for many records.
+const DELTAS_MAX: usize = 16;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The logs that this board receives.
@@ -66,12 +68,14 @@ impl Inboxes {
         epoch: u64,
         newest: Option<CheckpointId>,
     ) -> io::Result<Arc<Session>> {
+        let failed_base = self.sessions().get(instance).and_then(|last| last.mailbox().failed_base);
         self.close(instance);
 
         let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
-        let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
+        let mailbox = Mutex::new(Mailbox { held, failed_base, ..Mailbox::default() });
         let (posted, receipt) = Default::default();
-        let session = Arc::new(Session { epoch, mailbox, posted, receipt });
+        let bases = Bases::of(&self.stores, instance);
+        let session = Arc::new(Session { epoch, bases, mailbox, posted, receipt });
 
         let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
         let folder = self.stores.log_folder(instance);
@@ -135,6 +139,7 @@ impl Drop for Inboxes {
 #[derive(Debug)]
 pub struct Session {
     epoch: u64,
+    bases: Bases,
     mailbox: Mutex<Mailbox>,
     /// Wakes the thread.
     posted: Condvar,
@@ -146,6 +151,8 @@ pub struct Session {
 struct Mailbox {
     /// The newest state of the active's epoch that the node knows to be here.
     held: Option<CkptId>,
+    /// The newest state when a delta could not be decoded. The active gets no base until there is a newer one.
+    failed_base: Option<CkptId>,
     records: Vec<(Records, Vec<u8>)>,
     waiting_bytes: usize,
     /// The bytes that were read from the stream.
@@ -173,6 +180,8 @@ enum InboxError {
     Log(#[from] LogError),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error("{0}; the records are sent again without a delta")]
+    Delta(hedgerow_volume::Error),
     #[error("records came before the first receipt")]
     TooEarly,
     #[error("another program has removed it; it is copied again")]
@@ -281,6 +290,7 @@ impl Session {
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
         let (mut inbox, mut last_held) = (None::<Inbox>, None);
+        let mut base = None;
         let mut confirmed = Confirmed::open(folder);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
 
@@ -302,12 +312,20 @@ impl Session {
             if let Some(before) = last_held.filter(|before| *before != held) {
                 remove_old_segments(folder, inbox, before, held)?;
             }
-            last_held = Some(held);
+            if last_held.replace(held) != Some(held) {
+                let has_failed = self.mailbox().failed_base == Some(held);
+                base = (!has_failed && self.bases.has_volume()).then_some(held);
+            }
 
-            let arrived_bytes: u64 = arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-            reclaim_space_for_log(folder.path(), arrived_bytes);
-            for (Records { at, is_packed, .. }, bytes) in arrived {
-                if is_packed {
+            let space = |(head, _): &(Records, Vec<u8>)| match head {
+                Records { is_delta: true, .. } => BATCH_BYTES as u64,
+                Records { bytes, .. } => u64::from(*bytes),
+            };
+            reclaim_space_for_log(folder.path(), arrived.iter().map(space).sum());
+            for (Records { at, is_packed, is_delta, .. }, bytes) in arrived {
+                if is_delta {
+                    inbox.append(at, &self.decode(&bytes, held)?)?;
+                } else if is_packed {
                     inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?;
                 } else {
                     inbox.append(at, &bytes)?;
@@ -317,9 +335,18 @@ impl Session {
             // A receipt promises that a takeover finds these records on the disk.
             let synced = inbox.sync()?;
             check_exists(folder, inbox)?;
-            self.receipt.send_modify(|receipt| receipt.synced = Some(synced));
+            self.receipt
+                .send_modify(|receipt| (receipt.synced, receipt.base) = (Some(synced), base));
             confirmed.raise_to(synced);
         }
+    }
+
+    /// The records in a delta. After a failure, the next session must not get the same delta again.
+    fn decode(&self, delta: &[u8], held: CkptId) -> Result<Vec<u8>, InboxError> {
+        self.bases.decode(delta).map_err(|error| {
+            self.mailbox().failed_base = Some(held);
+            InboxError::Delta(error)
+        })
     }
 
     /// Waits for records, or for a newer state than `last_held`.
@@ -339,8 +366,10 @@ impl Session {
         }
 
         let held = mailbox.held.ok_or(InboxError::TooEarly)?;
-        let records = take(&mut mailbox.records);
-        mailbox.waiting_bytes = 0;
+        let mut deltas = mailbox.records.iter().enumerate().filter(|(_, (head, _))| head.is_delta);
+        let count = deltas.nth(DELTAS_MAX).map_or(mailbox.records.len(), |(place, _)| place);
+        let records = Vec::from_iter(mailbox.records.drain(..count));
+        mailbox.waiting_bytes -= records.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
         self.credit(&mut mailbox);
         Ok(Work::Batch { held, records })
     }
@@ -404,7 +433,9 @@ mod tests {
         log.flush().unwrap();
         let mailbox = Mutex::new(Mailbox { held: Some(id), ..Mailbox::default() });
         let (posted, receipt) = Default::default();
-        let session = Session { epoch: 1, mailbox, posted, receipt };
+        let (stores, _) = StoreWorkers::open(top.path()).unwrap();
+        let bases = Bases::of(&stores, &crate::tests::shop());
+        let session = Session { epoch: 1, bases, mailbox, posted, receipt };
         let mut receipts = session.receipt.subscribe();
         let thread = std::thread::spawn(move || session.write(&folder));
         assert!(receipts.wait_for(|it| it.synced.is_some()).await.is_ok());

@@ -9,6 +9,7 @@
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::order::Instance;
+use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, RECORD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,8 @@ pub(super) struct Records {
     pub(super) bytes: u32,
     /// Whether that is compressed with zstd.
     pub(super) is_packed: bool,
+    /// Whether that is a [delta](super::deltas) instead. Only a target that has named a base gets one.
+    pub(super) is_delta: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -39,4 +42,6 @@ pub(super) struct Receipt {
     pub(super) synced: Option<Position>,
     /// The bytes that the target has read since the hello.
     pub(super) consumed: u64,
+    /// A state against whose files the target can decode deltas.
+    pub(super) base: Option<CkptId>,
 }

@@ -8,6 +8,8 @@ use std::time::Duration;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::Swarm;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::delta::Governor;
 use hedgerow_replication::log::Position;
 use hedgerow_sys::clock;
 use hedgerow_sys::tasks::SpawnTask as _;
@@ -17,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::feed::Feed;
 use super::messages::{Hello, Receipt};
-use super::reader::Reader;
+use super::reader::{Message, Reader};
+use crate::compression::InFlight;
 use crate::locked;
 use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::serve::paced;
@@ -90,6 +93,10 @@ struct Flow<'p> {
     credit: Notify,
     /// The newest receipt.
     synced: watch::Sender<Option<Position>>,
+    /// The state for deltas, from that receipt.
+    base: Mutex<Option<CkptId>>,
+    in_flight: Mutex<InFlight>,
+    governor: Arc<Mutex<Governor>>,
 }
 
 impl Stream<'_> {
@@ -105,6 +112,9 @@ impl Stream<'_> {
             pace: Mutex::new(&mut pace),
             credit: Notify::new(),
             synced: watch::Sender::new(None),
+            base: Mutex::default(),
+            in_flight: Mutex::default(),
+            governor: Arc::default(),
         };
         tokio::select! {
             ended = self.read_receipts(&mut incoming, &flow) => ended,
@@ -121,12 +131,13 @@ impl Stream<'_> {
         let mut time_limit = SILENCE_TIMEOUT;
         loop {
             let receipt = incoming.receive(time_limit).await?;
-            let Receipt { synced, consumed } =
+            let Receipt { synced, consumed, base } =
                 receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             // An idle service sends nothing, and gets nothing.
             time_limit = Duration::MAX;
 
             self.feed.on_receipt(self.to, synced);
+            *locked(&flow.base) = base;
             flow.synced.send_if_modified(|newest| std::mem::replace(newest, synced) != synced);
 
             let mut pace = locked(&flow.pace);
@@ -134,6 +145,9 @@ impl Stream<'_> {
             credited
                 .map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
             flow.credit.notify_one();
+
+            let on_delivered = |bytes, busy| locked(&flow.governor).on_delivered(bytes, busy);
+            locked(&flow.in_flight).on_consumed(consumed, on_delivered);
         }
     }
 
@@ -145,7 +159,8 @@ impl Stream<'_> {
     ) -> Result<Infallible, WireError> {
         let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
         let (mut sent, mut stuck_at) = (None::<Position>, None);
-        let mut reader = Reader::new(self.feed.folder.segments());
+        let Feed { folder, bases, .. } = self.feed;
+        let mut reader = Reader::new(folder.segments(), bases.clone(), flow.governor.clone());
 
         loop {
             let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
@@ -153,15 +168,18 @@ impl Stream<'_> {
             sent = sent.max(synced);
 
             if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
-                let read = reader.message(from, to).await?;
+                let base = *locked(&flow.base);
+                let read = reader.message(from, to, base).await?;
                 let was_stuck_at = stuck_at;
                 stuck_at = read.is_none().then_some(from);
                 if stuck_at != was_stuck_at {
                     self.feed.set_stuck(self.to, stuck_at);
                 }
 
-                if let Some((message, next)) = read {
-                    let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
+                if let Some(Message { bytes, next }) = read {
+                    let start = locked(&flow.pace).sent();
+                    locked(&flow.in_flight).on_sending(start..start + bytes.len() as u64);
+                    let sending = paced(outgoing, &flow.pace, &flow.credit, &bytes);
                     timeout(SILENCE_TIMEOUT * 4, sending)
                         .await
                         .map_err(|_| WireError::Silent)??;

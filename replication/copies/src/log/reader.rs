@@ -4,15 +4,21 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use hedgerow_replication::CkptId;
+use hedgerow_replication::delta::{Effort, Governor};
 use hedgerow_replication::log::{self, Position};
 use hedgerow_sys::tasks::spawn_blocking;
+use hedgerow_volume::frame;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, preadv2};
 use zstd::zstd_safe::{CCtx, compress_bound, get_error_name};
 
+use super::deltas::{Bases, Deltas, Encoded};
 use super::messages::{BATCH_BYTES, Records};
+use crate::compression::{Cost, Stopwatch, fixed_effort};
+use crate::locked;
 use crate::messages::{WireError, framed};
 
 /// Fewer bytes are not compressed: that would save one packet at most.
@@ -22,42 +28,77 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Reads the log for one stream.
 pub(super) struct Reader {
-    segments: PathBuf,
+    packer: Packer,
+    fixed_effort: Option<Effort>,
     /// The segment in which the last message has ended.
     open: Option<(CkptId, File)>,
 }
 
+/// Some records, ready to be sent.
+pub(super) struct Message {
+    pub(super) bytes: Vec<u8>,
+    /// The position after them.
+    pub(super) next: Position,
+}
+
+/// The part of a [`Reader`] that works on another thread.
+#[derive(Clone)]
+struct Packer {
+    segments: PathBuf,
+    deltas: Arc<Mutex<Deltas>>,
+    governor: Arc<Mutex<Governor>>,
+}
+
 impl Reader {
-    pub(super) fn new(segments: PathBuf) -> Self {
-        Self { segments, open: None }
+    /// The caller tells the `governor` the speed of the link.
+    pub(super) fn new(segments: PathBuf, bases: Bases, governor: Arc<Mutex<Governor>>) -> Self {
+        let packer =
+            Packer { segments, deltas: Arc::new(Mutex::new(Deltas::new(bases))), governor };
+        Self { packer, fixed_effort: fixed_effort(), open: None }
     }
 
-    /// The next message after `from`, and the position after it. None: the log does not continue there, so the target needs
-    /// a newer state.
+    /// The next message after `from`. It may be a delta against the state `base`. None: the log does not continue there, so
+    /// the target needs a newer state.
     pub(super) async fn message(
         &mut self,
         from: Position,
         to: Position,
-    ) -> Result<Option<(Vec<u8>, Position)>, WireError> {
+        base: Option<CkptId>,
+    ) -> Result<Option<Message>, WireError> {
         if let Some(records) = self.cached(from, to) {
-            return Ok(Some((pack(from, records)?, to)));
+            // The time of a short commit is mostly the target's sync, so a slow card looks like a slow link.
+            let effort = self.fixed_effort.unwrap_or(Effort::Fastest);
+            let is_cheap = effort == Effort::Fastest || records.len() < PACKED_BYTES_MIN;
+            let may_be_delta = |base| locked(&self.packer.deltas).may_help(&records, from, base);
+            if is_cheap && !base.is_some_and(may_be_delta) {
+                return Ok(Some(Message { bytes: pack(from, records, effort)?.0, next: to }));
+            }
         }
 
-        let segments = self.segments.clone();
-        let previous = self.open.take();
+        let (packer, previous, effort) = (self.packer.clone(), self.open.take(), self.effort());
         let read = spawn_blocking(move || {
             // The last close of a removed segment waits for the disk.
             drop(previous);
-            let read = log::read(&segments, from, to, BATCH_BYTES).map_err(io::Error::other)?;
-            let Some((records, next)) = read else { return Ok(None) };
-            Ok::<_, WireError>(Some((pack(from, records)?, next, open(&segments, next.state))))
+            let message = packer.message(from, to, base, effort)?;
+            let state = message.as_ref().map(|message| message.next.state);
+            Ok::<_, WireError>((
+                message,
+                state.and_then(|id| Some((id, open(&packer.segments, id)?))),
+            ))
         });
 
-        let Some((message, next, file)) = read.await.map_err(io::Error::from)?? else {
-            return Ok(None);
-        };
-        self.open = file.map(|file| (next.state, file));
-        Ok(Some((message, next)))
+        let message;
+        (message, self.open) = read.await.map_err(io::Error::from)??;
+        Ok(message)
+    }
+
+    /// An fsync waits for the compression and then for the link, one after the other. So a higher level pays only on a link
+    /// that is much slower than the processor.
+    fn effort(&self) -> Effort {
+        self.fixed_effort.unwrap_or_else(|| match locked(&self.packer.governor).effort() {
+            Effort::Smallest => Effort::Normal,
+            _ => Effort::Fastest,
+        })
     }
 
     /// The few records of a commit, if the kernel has them in memory. That saves the commit two thread switches.
@@ -72,26 +113,65 @@ impl Reader {
     }
 }
 
+impl Packer {
+    /// As [`Reader::message`]. Blocks.
+    fn message(
+        &self,
+        from: Position,
+        to: Position,
+        base: Option<CkptId>,
+        effort: Effort,
+    ) -> Result<Option<Message>, WireError> {
+        let read = log::read(&self.segments, from, to, BATCH_BYTES).map_err(io::Error::other)?;
+        let Some((records, next)) = read else { return Ok(None) };
+
+        // A delta only saves traffic. After an error, the records are sent as they are.
+        let encode = |base| locked(&self.deltas).encode(&records, from, base, effort).ok()?;
+        if let Some(Encoded { delta, record_bytes }) = base.and_then(encode) {
+            let is_whole = record_bytes == records.len();
+            let cut = Position { offset: from.offset + record_bytes as u64, ..from };
+            let head = Records { at: from, bytes: 0, is_packed: false, is_delta: true };
+            let next = if is_whole { next } else { cut };
+            return Ok(Some(Message { bytes: with_head(head, delta)?, next }));
+        }
+
+        let stopwatch = Stopwatch::start();
+        let (bytes, used) = pack(from, records, effort)?;
+        let Cost { cpu, wall } = stopwatch.stop();
+        locked(&self.governor).on_frame(used, bytes.len(), cpu, wall);
+        Ok(Some(Message { bytes, next }))
+    }
+}
+
 /// Opens without atime updates, which could wait for the disk.
 fn open(segments: &Path, id: CkptId) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::CLOEXEC;
     rustix::fs::open(segments.join(id.to_string()), flags, Mode::empty()).ok().map(File::from)
 }
 
-/// Makes the message for the records at `at`. They are compressed only if that makes them shorter.
-fn pack(at: Position, records: Vec<u8>) -> Result<Vec<u8>, WireError> {
-    let packed = (records.len() >= PACKED_BYTES_MIN).then(|| compress(&records));
-    let packed = packed.transpose()?.filter(|packed| packed.len() < records.len());
-    let is_packed = packed.is_some();
-    let body = packed.unwrap_or(records);
+/// Makes the message for the records at `at`. They are compressed only if that makes them shorter. Also returns the
+/// compression level that was used.
+fn pack(at: Position, records: Vec<u8>, effort: Effort) -> Result<(Vec<u8>, Effort), WireError> {
+    let (packed, used) = match effort {
+        _ if records.len() < PACKED_BYTES_MIN => (None, Effort::Fastest),
+        Effort::Fastest => (Some(compress_fastest(&records)?), effort),
+        _ => frame::compress(&records, effort).map(|(packed, used)| (Some(packed), used))?,
+    };
+    let packed = packed.filter(|packed| packed.len() < records.len());
 
+    let head = Records { at, bytes: 0, is_packed: packed.is_some(), is_delta: false };
+    Ok((with_head(head, packed.unwrap_or(records))?, used))
+}
+
+/// Sets the length in `head`, and puts it before `body`.
+fn with_head(head: Records, body: Vec<u8>) -> Result<Vec<u8>, WireError> {
     let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
-    let mut message = framed(&Records { at, bytes, is_packed })?;
+    let mut message = framed(&Records { bytes, ..head })?;
     message.extend(body);
     Ok(message)
 }
 
-fn compress(records: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_fastest(records: &[u8]) -> io::Result<Vec<u8>> {
     thread_local! {
         /// A new context costs more time than the compression of a commit.
         static CONTEXT: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());

@@ -14,3 +14,24 @@ pub(crate) fn unpack(bytes: &[u8]) -> Result<Vec<Vec<u8>>, WireError> {
     frame::unpack(bytes)
         .ok_or_else(|| WireError::Garbled("a frame that cannot be unpacked".to_owned()))
 }
+
+/// Appends deltas to the plain items of a frame, and then their count as a u32 LE.
+pub(crate) fn append_deltas(items: &mut Vec<Vec<u8>>, deltas: Vec<Vec<u8>>) {
+    let count = deltas.len() as u32;
+    items.extend(deltas);
+    items.push(count.to_le_bytes().to_vec());
+}
+
+/// The reverse of [`append_deltas`].
+pub(crate) fn take_deltas(items: &mut Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, WireError> {
+    let count = items.pop().and_then(|item| item.try_into().ok()).map(u32::from_le_bytes);
+    match count.map(|count| count as usize) {
+        Some(count) if count <= items.len().min(DELTAS_MAX) => {
+            Ok(items.split_off(items.len() - count))
+        }
+        _ => Err(WireError::Garbled("a frame with a wrong count of deltas".to_owned())),
+    }
+}
+
+/// The most deltas in a frame.
+pub(crate) const DELTAS_MAX: usize = SLOTS_MAX;

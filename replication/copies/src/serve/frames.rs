@@ -7,13 +7,11 @@
 //! ```
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_network::pace::Pace;
-use hedgerow_replication::delta::{Effort, Encoder};
-use rustix::thread::sched_getaffinity;
-use rustix::time::{ClockId, clock_gettime};
+use hedgerow_replication::delta::Encoder;
 use tokio::sync::{Notify, mpsc};
 
 use super::source::Source;
@@ -147,35 +145,11 @@ fn next_frame(
     feed: &Feed,
     is_first: bool,
 ) -> Result<(Encoder, Vec<u8>), PackError> {
-    let frame = measured(compression, feed, is_first, |level| {
-        Ok((source.read(worker, |index, chunks| encoder.frame(index, chunks, level))??, level))
+    let frame = compression.measured(feed, is_first, |level| {
+        Ok::<_, PackError>((
+            source.read(worker, |index, chunks| encoder.frame(index, chunks, level))??,
+            level,
+        ))
     })?;
     Ok((encoder, frame))
-}
-
-/// Chooses a compression level, and measures how `make` makes a frame. `make` also returns the level that it has used.
-pub(super) fn measured(
-    compression: &Compression,
-    feed: &Feed,
-    is_first: bool,
-    make: impl FnOnce(Effort) -> Result<(Vec<u8>, Effort), PackError>,
-) -> Result<Vec<u8>, PackError> {
-    let (level, cpu, began) = (compression.choose(feed, is_first), thread_cpu(), Instant::now());
-    let (frame, level) = make(level)?;
-    let cpu = thread_cpu().saturating_sub(cpu);
-    // The agent may have priority. Time that it takes from other programs is not spare.
-    let wall = began.elapsed().max(cpu.mul_f64(threads_per_core().unwrap_or(1.0)));
-    compression.on_frame(feed, level, frame.len(), cpu, wall);
-    Ok(frame)
-}
-
-/// The number of runnable threads of all programs, divided by the number of cores.
-fn threads_per_core() -> Option<f64> {
-    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-    let running: u32 = load.split([' ', '/']).nth(3)?.parse().ok()?;
-    Some(f64::from(running) / f64::from(sched_getaffinity(None).ok()?.count().max(1)))
-}
-
-fn thread_cpu() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -2,7 +2,8 @@
 //!
 //! Each answer is one job on the store's thread, so captures continue between them.
 
-use std::collections::VecDeque;
+mod deltas;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -10,16 +11,17 @@ use std::time::Instant;
 use hedgerow_network::pace::Pace;
 use hedgerow_replication::store::StoreError;
 use hedgerow_sys::tasks::WORK_MAX;
-use hedgerow_volume::tree::{Keys, Root};
+use hedgerow_volume::delta::Transfer;
+use hedgerow_volume::tree::{Difference, Keys, Root};
 use hedgerow_volume::volume::Slot;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
-use super::frames::measured;
 use super::{
     KEEPALIVE_INTERVAL, PackError, Refusal, Sending, locked, on_credit, paced, refuse,
     while_waiting,
 };
+use crate::compression::InFlight;
 use crate::error::StorageError;
 use crate::layout::STATES;
 use crate::messages::{
@@ -42,8 +44,15 @@ struct Flow<'a> {
     alive: Notify,
     /// Requests whose answer has not begun.
     unanswered: AtomicUsize,
-    /// The end, the length and the start time of each frame that is not consumed yet.
-    in_flight: Mutex<VecDeque<(u64, u64, Instant)>>,
+    in_flight: Mutex<InFlight>,
+}
+
+/// What a transfer begins with.
+struct Beginning {
+    root: Response,
+    frame: Vec<u8>,
+    /// None if the receiver cannot decode deltas, or has no state in common with this board.
+    deltas: Option<Transfer>,
 }
 
 impl Sending<'_> {
@@ -55,16 +64,12 @@ impl Sending<'_> {
         outgoing: &mut Outgoing,
         pace: &mut Pace,
     ) -> Result<(), WireError> {
-        let want = self.want.clone();
-        let begun = self.frame(true, move |worker, root| {
-            let (base, rows) = changed_rows(worker, &want, root).unzip();
-            Ok((Response::Root { hash: root.hash(), base }, rows.unwrap_or_default()))
-        });
-        let (start, first) = match while_waiting(outgoing, begun).await? {
-            Ok(begun) => begun,
-            Err(why) => return refuse(outgoing, &why).await,
-        };
-        outgoing.send(&start).await?;
+        let Beginning { root, frame: first, mut deltas } =
+            match while_waiting(outgoing, self.begin()).await? {
+                Ok(beginning) => beginning,
+                Err(why) => return refuse(outgoing, &why).await,
+            };
+        outgoing.send(&root).await?;
 
         // The first frame counts as an answer that has not begun.
         let flow = Flow {
@@ -83,7 +88,7 @@ impl Sending<'_> {
                     break;
                 }
                 let Some(pull) = pulls.recv().await else { break };
-                frame = self.answer(pull).await;
+                frame = self.answer(pull, &mut deltas).await;
             }
             // Another branch ends the transfer, so that a queued refusal can still be written.
             std::future::pending().await
@@ -100,6 +105,31 @@ impl Sending<'_> {
         ended
     }
 
+    /// Compares the wanted state with the newest one that both boards have.
+    async fn begin(&self) -> Result<Beginning, Refusal> {
+        let want = self.want.clone();
+        let compared = self.with_state(move |worker, root| {
+            let common = common_state(worker, &want);
+            let rows = common.as_ref().and_then(|(_, base)| changed_rows(base, root));
+            Ok((root.hash(), common.map(|(held, _)| held), rows))
+        });
+        let (hash, common, rows) = compared.await?;
+        let (base, mut rows) = (common.filter(|_| rows.is_some()), rows.unwrap_or_default());
+
+        let delta_base = common.filter(|_| self.want.accepts_deltas);
+        let mut deltas = delta_base.map(|held| Transfer::new(ckpt(held.id)));
+        let pushed = self.replace_hashes(&mut rows, &mut deltas).await?;
+
+        let mut items: Items =
+            rows.into_iter().flat_map(|row| items::from_edit((row.key, row.new))).collect();
+        let has_deltas = deltas.is_some();
+        if has_deltas {
+            items::append_deltas(&mut items, pushed);
+        }
+        let frame = self.frame(true, |_, _| Ok(items)).await?;
+        Ok(Beginning { root: Response::Root { hash, base, has_deltas }, frame, deltas })
+    }
+
     /// Handles the receiver's messages until it has finished: credit for consumed bytes, reports of progress, and
     /// pulls, which are queued in `asked`.
     async fn read_requests(
@@ -109,21 +139,16 @@ impl Sending<'_> {
         asked: &mpsc::Sender<Pull>,
     ) -> Result<(), WireError> {
         let garbled = |what: &str| WireError::Garbled(what.to_owned());
-        let (mut consumed, mut free_since, mut advanced_at) = (0, Instant::now(), Instant::now());
+        let (mut consumed, mut advanced_at) = (0, Instant::now());
         loop {
             let mut is_stalled = false;
             match incoming.receive(WORK_MAX).await? {
                 Some(Request::Consumed(total)) if total > consumed => {
                     consumed = total;
                     on_credit(&flow.pace, &flow.credit, total)?;
-                    let mut frames = flow.in_flight();
-                    let count = frames.partition_point(|(end, ..)| *end <= total);
-                    for (_, bytes, began) in frames.drain(..count) {
-                        // Frames overlap in flight. The time before the previous delivery is not counted twice.
-                        let busy = began.max(free_since).elapsed();
-                        free_since = Instant::now();
+                    flow.in_flight().on_consumed(total, |bytes, busy| {
                         self.server.compression.on_delivered(&self.feed(), bytes, busy);
-                    }
+                    });
                 }
                 Some(Request::Pull(pull)) => {
                     flow.unanswered.fetch_add(1, Ordering::Relaxed);
@@ -151,50 +176,62 @@ impl Sending<'_> {
     }
 
     /// Makes the frame with the pages or chunks that `pull` asks for.
-    async fn answer(&self, pull: Pull) -> Result<Vec<u8>, Refusal> {
-        let made = self.frame(false, move |worker, root| {
-            let items = match pull {
-                Pull::Pages(pages) => {
-                    pages.iter().map(|it| root.export(it)).collect::<Result<_, _>>()?
-                }
-                Pull::Chunks(slots) => {
-                    let slots: Vec<_> = slots.iter().map(|it| Slot::new(it.0, it.1)).collect();
-                    worker.storage.in_place().read_to_send(root, &slots)?
-                }
-            };
-            Ok(((), items))
-        });
-        Ok(made.await?.1)
+    async fn answer(&self, pull: Pull, deltas: &mut Option<Transfer>) -> Result<Vec<u8>, Refusal> {
+        let slots_of = |pairs: &[(u64, u64)]| {
+            Vec::from_iter(pairs.iter().map(|(number, index)| Slot::new(*number, *index)))
+        };
+        match pull {
+            Pull::Pages(pages) => {
+                let export = move |_: &mut StoreWorker, root: &Root| {
+                    pages.iter().map(|page| Ok(root.export(page)?)).collect()
+                };
+                self.frame(false, export).await
+            }
+            Pull::Chunks(pairs) => {
+                let slots = slots_of(&pairs);
+                self.frame(false, move |worker, root| {
+                    worker.storage.in_place().read_to_send(root, &slots)
+                })
+                .await
+            }
+            Pull::Deltas(pairs) => self.frame_with_deltas(slots_of(&pairs), deltas).await,
+        }
     }
 
-    /// Makes a compressed frame of the items that `read` takes from the wanted state, in one job on the store's thread.
+    /// Makes a compressed frame of the items that `read` takes from the wanted state.
     ///
-    /// `read` also returns a value `T` for the caller, which is passed through beside the frame. `is_first` marks the
-    /// first frame of a transfer, and affects only the choice of the compression level.
-    async fn frame<T: Send + 'static>(
+    /// `is_first` marks the first frame of a transfer, and affects only the choice of the compression level.
+    async fn frame(
         &self,
         is_first: bool,
-        read: impl FnOnce(&mut StoreWorker, &Root) -> Result<(T, Items), StorageError> + Send + 'static,
-    ) -> Result<(T, Vec<u8>), Refusal> {
-        // The permission is checked for each frame, since the peer may lose it during the transfer.
+        read: impl FnOnce(&mut StoreWorker, &Root) -> Result<Items, StorageError> + Send + 'static,
+    ) -> Result<Vec<u8>, Refusal> {
+        let (compression, feed) = (self.server.compression.clone(), self.feed());
+        let job = self.with_state(move |worker, root| {
+            let items = read(worker, root)?;
+            let frame = compression.measured(&feed, is_first, |effort| items::pack(&items, effort));
+            frame.map_err(PackError::Compress)
+        });
+        job.await
+    }
+
+    /// Gives `work` the root of the wanted state, in one job on the store's thread.
+    async fn with_state<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut StoreWorker, &Root) -> Result<T, PackError> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        // The permission is checked for each job, since the peer may lose it during the transfer.
         if !self.server.may_fetch(self.want, &self.peer) {
             return Err(Refusal::NotAllowed);
         }
-        let (id, compression, feed) = (self.want.id, self.server.compression.clone(), self.feed());
+
+        let id = self.want.id;
         // `Self::pack` runs the job, and makes the store forget the state if it cannot be read.
         let job = self.pack(move |worker| {
             // The volume may have been opened again, or have lost the state, since the last job.
             let gone = || StoreError::UnknownState { instance: STATES.to_owned(), ckpt: ckpt(id) };
-            let root = worker
-                .storage
-                .in_place()
-                .kept_root(id)?
-                .ok_or_else(|| StorageError::from(gone()))?;
-            let (extra, items) = read(worker, &root)?;
-
-            // `measured` chooses the level, and records what the compression has cost.
-            let compress = |effort| items::pack(&items, effort).map_err(PackError::Compress);
-            Ok((extra, measured(&compression, &feed, is_first, compress)?))
+            let root = worker.storage.in_place().kept_root(id)?;
+            work(worker, &root.ok_or_else(|| StorageError::from(gone()))?)
         });
         job.await
     }
@@ -212,7 +249,7 @@ impl Flow<'_> {
                 Ok(Some(Ok(frame))) => {
                     self.unanswered.fetch_sub(1, Ordering::Relaxed);
                     let (start, bytes) = (locked(&self.pace).sent(), frame.len() as u64);
-                    self.in_flight().push_back((start + bytes, bytes, Instant::now()));
+                    self.in_flight().on_sending(start..start + bytes);
                     outgoing.send(&Response::Frame { bytes: bytes as u32 }).await?;
                     paced(outgoing, &self.pace, &self.credit, &frame).await?;
                 }
@@ -228,32 +265,31 @@ impl Flow<'_> {
         }
     }
 
-    fn in_flight(&self) -> MutexGuard<'_, VecDeque<(u64, u64, Instant)>> {
+    fn in_flight(&self) -> MutexGuard<'_, InFlight> {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The newest state that both boards have, and the rows that differ from it. None if there are too many.
-fn changed_rows(worker: &mut StoreWorker, want: &Want, root: &Root) -> Option<(HeldState, Items)> {
-    let (held, base) = want.held.iter().rev().find_map(|held| {
-        Some((
-            *held,
-            worker
-                .storage
-                .in_place()
-                .kept_root(held.id)
-                .ok()?
-                .filter(|it| it.hash() == held.hash)?,
-        ))
-    })?;
+/// The newest state that both boards have.
+fn common_state(worker: &mut StoreWorker, want: &Want) -> Option<(HeldState, Root)> {
+    want.held.iter().rev().find_map(|held| {
+        let root = worker.storage.in_place().kept_root(held.id).ok()??;
+        (root.hash() == held.hash).then_some((*held, root))
+    })
+}
+
+/// The rows of `root` that differ from `base`. None if there are too many for the first frame.
+fn changed_rows(base: &Root, root: &Root) -> Option<Vec<Difference>> {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     for row in base.diff(root, Keys::all()) {
-        let pair = row.map(|it| items::from_edit((it.key, it.new))).ok()?;
-        bytes += pair.iter().map(Vec::len).sum::<usize>();
-        rows.extend(pair);
-        if bytes > ROWS_BYTES_MAX || rows.len() > items::ITEMS_MAX {
+        let row = row.ok()?;
+        bytes += row.key.len() + row.new.as_ref().map_or(0, Vec::len);
+        rows.push(row);
+
+        // A row takes two items, and the count of the deltas takes one.
+        if bytes > ROWS_BYTES_MAX || 2 * rows.len() >= items::ITEMS_MAX {
             return None;
         }
     }
-    Some((held, rows))
+    Some(rows)
 }

@@ -143,8 +143,14 @@ pub(super) async fn fetch(
 }
 
 /// The request of an older receiver that has no state.
-fn want(seq: u64) -> Want {
-    Want { version: VERSION_OF_SEGMENTS, instance: shop(), id: id(1, seq), held: List::new() }
+pub(super) fn want(seq: u64) -> Want {
+    Want {
+        version: VERSION_OF_SEGMENTS,
+        instance: shop(),
+        id: id(1, seq),
+        held: List::new(),
+        accepts_deltas: true,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! States in place between two boards.
 
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,12 +9,14 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_replication::delta::{DeltaReceiver, Head};
 use hedgerow_volume::scan::Scan;
 
-use super::bulk::{Board, TCP, TIMEOUT, fetch, pair};
+use super::bulk::{Board, TCP, TIMEOUT, fetch, pair, want};
 use super::deltas::{Fault, fetch_with};
 use super::*;
 use crate::fetch::Channel;
 use crate::layout::{FOLDER, STATES, home};
-use crate::messages::{Request, Response, VERSION_OF_DELTAS, Want, halves};
+use crate::messages::{
+    HeldState, Request, Response, VERSION, VERSION_OF_DELTAS, Want, halves, items,
+};
 use crate::site::suitable::can_hold_volume;
 use crate::state::ckpt;
 use crate::worker::StoreWorker;
@@ -62,6 +65,87 @@ async fn only_new_content_crosses_the_link() {
     assert!(next.as_ref().unwrap().wire_bytes < 6000 && streams == 0, "{next:?}");
     assert_eq!(stored_states(&b.queue).await, [id(1, 1), id(1, 2), id(1, 3)]);
     assert_equal_files(&a, &b);
+}
+
+/// Both boards have the state 1.2 with the file `dump`. The sender has 1.3, which also has `dump.new`. That file has a new
+/// byte after each `step` bytes.
+async fn saved_again(bytes: usize, step: usize) -> (Board, Board) {
+    let (mut a, mut b) = pair(TCP).await;
+    let old = random_bytes(2, bytes);
+    keep(&a, 2, &[("dump", &old)]).await;
+    fetch(&mut a, &mut b, 2).await.0.unwrap();
+
+    let new = Vec::from_iter(old.chunks(step)).join(&b'!');
+    keep(&a, 3, &[("dump.new", &[b"!", &new[..]].concat())]).await;
+    (a, b)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_saved_again_costs_less_than_its_hashes() {
+    let (mut a, mut b) = saved_again(5 * MB, MB).await;
+    let fetched = fetch(&mut a, &mut b, 3).await.0.unwrap();
+    assert!(fetched.wire_bytes < 1500, "{fetched:?}");
+    assert_equal_files(&a, &b);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_in_the_middle_of_a_save_does_not_end_the_deltas() {
+    let (mut a, mut b) = pair(TCP).await;
+    let old = random_bytes(2, 3 * MB);
+    let new = [b"!", &old[..]].concat();
+    keep(&a, 2, &[("dump", &old), ("dump.new", &new[..MB + MB / 8])]).await;
+    fetch(&mut a, &mut b, 2).await.0.unwrap();
+
+    keep(&a, 3, &[("dump.new", &new)]).await;
+    let fetched = fetch(&mut a, &mut b, 3).await.0.unwrap();
+    assert!(fetched.wire_bytes < 3000, "{fetched:?}");
+    assert_equal_files(&a, &b);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_many_changes_is_pulled_as_deltas() {
+    let (mut a, mut b) = saved_again(3 * MB, 200).await;
+    let fetched = fetch(&mut a, &mut b, 3).await.0.unwrap();
+    assert!(fetched.wire_bytes < MB as u64 / 2, "{fetched:?}");
+    assert_equal_files(&a, &b);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_whose_old_file_is_damaged_gets_the_plain_chunks() {
+    let (mut a, mut b) = saved_again(MB, MB).await;
+    let old = fs::File::options().write(true).open(private_folder(&b).join("dump")).unwrap();
+    old.write_all_at(b"damage", MB as u64 / 2).unwrap();
+
+    fetch(&mut a, &mut b, 3).await.0.unwrap();
+    let new = |board| fs::read(private_folder(board).join("dump.new")).unwrap();
+    assert!(new(&a) == new(&b));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_that_knows_no_deltas_of_files_gets_all_rows() {
+    let (mut a, b) = saved_again(MB, MB).await;
+    let base = on(&a.queue, |worker| worker.storage.in_place().kept_root(id(1, 2))).await;
+    let held = List::capped([HeldState { id: id(1, 2), hash: base.unwrap().unwrap().hash() }]);
+    let mut channel =
+        ask(&mut a, &b, Want { version: VERSION, held, accepts_deltas: false, ..want(3) }).await;
+
+    let frame = loop {
+        match channel.incoming.receive(TIMEOUT).await.unwrap().unwrap() {
+            Response::Root { base, has_deltas, .. } => assert!(base.is_some() && !has_deltas),
+            Response::Frame { bytes } => break channel.take(bytes as usize).await.unwrap(),
+            other => assert_eq!(other, Response::Wait),
+        }
+    };
+    assert!(frame.len() > MB / 512 && items::unpack(&frame).unwrap().len().is_multiple_of(2));
+}
+
+/// Opens a stream from `b` to `a`, and sends this request.
+async fn ask(a: &mut Board, b: &Board, want: Want) -> Channel {
+    let (near, far) = tokio::join!(b.swarm.open_bulk(a.id), a.stream());
+    a.copies.on_stream(b.id, far);
+    let mut channel = Channel::new(halves(near.unwrap()));
+    channel.outgoing.send(&Request::Want(Box::new(want))).await.unwrap();
+    channel
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,12 +220,7 @@ async fn a_fold_does_not_hide_an_edit() {
 async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
     let (mut a, b) = pair(TCP).await;
     keep(&a, 2, &[("orders", b"one")]).await;
-    let (near, far) = tokio::join!(b.swarm.open_bulk(a.id), a.stream());
-    a.copies.on_stream(b.id, far);
-    let mut channel = Channel::new(halves(near.unwrap()));
-    let want =
-        Want { version: VERSION_OF_DELTAS, instance: shop(), id: id(1, 2), held: List::new() };
-    channel.outgoing.send(&Request::Want(Box::new(want))).await.unwrap();
+    let mut channel = ask(&mut a, &b, Want { version: VERSION_OF_DELTAS, ..want(2) }).await;
     let mut begun = None;
     let frame = loop {
         match channel.incoming.receive(TIMEOUT).await.unwrap().unwrap() {

@@ -1,12 +1,16 @@
 //! Compares two states, at the cost of what differs.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use hedgerow_replication::ChunkId;
 
 use super::rows::{GROUP_CHUNKS, Group, Key, Value, groups, rest};
 use super::view::expand;
 use super::{Link, Node, Number, Stream};
 use crate::Result;
-use crate::tree::{self, Keys, Root};
+use crate::tree::{self, Edit, Keys, Root};
+use crate::volume::Slot;
 
 /// One difference of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,6 +70,28 @@ pub fn diff_from(
 /// The chunks of one file that differ, from the index `from` on: the index, the old hash and the new one.
 pub fn chunk_diff(old: &Root, new: &Root, number: Number, from: u64) -> Stream<ChangedChunk> {
     expand(old.diff(new, groups(number, &(from..u64::MAX))), move |row| changed_chunks(&row, from))
+}
+
+/// If most chunks in a row are new: the first new one, and the indexes that the row covers.
+pub fn rewritten_chunks(row: &tree::Difference) -> Option<(Slot, Range<u64>)> {
+    let (number, Key::Group(group)) = Key::parse(&row.key).ok()? else { return None };
+    let listed = Group::decode_any(&row.new).ok()??.count();
+    let changed = changed_chunks(row, 0).ok()?;
+    let (first_new, ..) = changed.iter().find(|(.., new)| new.is_some())?;
+
+    let first = group * GROUP_CHUNKS;
+    let is_mostly_new = changed.len() as u64 * 2 > listed;
+    is_mostly_new.then_some((Slot::new(number, *first_new), first..first + GROUP_CHUNKS))
+}
+
+/// The rows that list exactly these chunks.
+pub fn chunk_rows(chunks: impl Iterator<Item = (Slot, ChunkId)>) -> Vec<Edit> {
+    let mut groups = BTreeMap::<_, Group>::new();
+    for (Slot { number, index }, id) in chunks {
+        let key = Key::Group(index / GROUP_CHUNKS).of(number);
+        groups.entry(key).or_default().0[(index % GROUP_CHUNKS) as usize] = Some(id);
+    }
+    groups.into_iter().map(|(key, group)| (key, Some(group.encode()))).collect()
 }
 
 type ChangedChunk = (u64, Option<ChunkId>, Option<ChunkId>);

@@ -24,6 +24,7 @@ use hedgerow_sys::beneath::Folder;
 
 use self::read_only::ReadOnly;
 use super::{Chunk, Record, Slot, file, spot};
+use crate::delta::States;
 use crate::follow::Tail;
 use crate::guard::{self, EXTENT, Extent, Generation};
 use crate::packs::Packs;
@@ -122,6 +123,10 @@ impl Offline {
 
     /// A verified chunk of a kept state, or of the last result of [`Offline::with_tail`]. A hole gives zeros.
     pub fn read(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        self.search(state, slot, ATTEMPTS_MAX)
+    }
+
+    fn search(&mut self, state: &Root, slot: Slot, attempts: u32) -> Result<Vec<u8>> {
         let Slot { number, index } = slot;
         let node = file(state, number)?
             .ok_or_else(|| Error::invalid(format!("the state has no file {number}")))?;
@@ -129,7 +134,7 @@ impl Offline {
             return Ok(vec![0; node.chunk_len(index)]);
         };
         let chunk = Chunk::new(number, &node, index, id);
-        for attempt in 0..ATTEMPTS_MAX {
+        for attempt in 0..attempts {
             if attempt > 0 {
                 self.reload()?;
             }
@@ -241,6 +246,17 @@ impl Offline {
         }
         self.moved = moved;
         Ok(())
+    }
+}
+
+impl States for Offline {
+    fn root(&self, id: CkptId) -> Option<Root> {
+        self.kept().get(&id).cloned()
+    }
+
+    /// A delta only saves traffic, so it is not worth a walk through the folder.
+    fn chunk(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        self.search(state, slot, 2)
     }
 }
 

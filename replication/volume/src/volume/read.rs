@@ -3,9 +3,10 @@
 use std::io::ErrorKind::{InvalidInput, NotADirectory};
 use std::sync::Arc;
 
-use hedgerow_replication::ChunkId;
+use hedgerow_replication::{ChunkId, CkptId};
 
 use super::{Chunk, Phase, Slot, Volume, file, file_spot, spot};
+use crate::delta::States;
 use crate::fs::{File, Fs};
 use crate::packs::is_loss;
 use crate::state::{Number, View};
@@ -84,6 +85,16 @@ impl Reader<'_> {
             }
         }
         Ok(bytes)
+    }
+}
+
+impl States for Reader<'_> {
+    fn root(&self, id: CkptId) -> Option<Root> {
+        self.volume.kept().get(&id).cloned()
+    }
+
+    fn chunk(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        self.read(state, slot)
     }
 }
 

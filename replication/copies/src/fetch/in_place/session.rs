@@ -10,6 +10,7 @@ use hedgerow_volume::tree::{Root, Trees};
 use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, Error};
 
+use super::deltas::Pushed;
 use super::space;
 use crate::disk::Disk;
 use crate::fetch::FetchError;
@@ -40,6 +41,7 @@ pub(super) struct Session {
     pub(super) demand: Demand,
     /// The received log before the state.
     tail: Option<Tail>,
+    pub(super) pushed: Pushed,
     step_bytes: u64,
     /// What was written since the last sync, outside the stage.
     unsaved_bytes: u64,
@@ -54,6 +56,7 @@ impl Session {
             target: Root::default(),
             demand: Demand::default(),
             tail: None,
+            pushed: Pushed::default(),
             step_bytes: STEP_BYTES_MIN,
             unsaved_bytes: 0,
         }
@@ -148,12 +151,13 @@ impl Session {
             }
         }
 
+        let (mut found, mut lacking) = (self.pushed.take_chunks(volume, &mut chunks), Vec::new());
+
         // After a migration, the states with manifests have most chunks.
-        let (mut found, mut lacking) = (Vec::new(), Vec::new());
         let store = worker.storage.manifests.store()?.chunks(STATES);
         for chunk in &chunks {
             match store.read_chunk(&chunk.id) {
-                Ok(bytes) => found.push((chunk, bytes)),
+                Ok(bytes) => found.push((*chunk, bytes)),
                 Err(_) => lacking.push(*chunk),
             }
         }
@@ -167,13 +171,13 @@ impl Session {
     pub(super) fn put(
         &mut self,
         worker: &mut StoreWorker,
-        chunks: Vec<(&Chunk, Vec<u8>)>,
+        chunks: Vec<(Chunk, Vec<u8>)>,
     ) -> Result<(), FetchError> {
         let volume = worker.storage.volume()?;
         let mut packed_bytes = 0;
         for (chunk, bytes) in chunks {
             if self.folds_from.is_some() {
-                volume.put_checked(chunk, &bytes)?;
+                volume.put_checked(&chunk, &bytes)?;
             } else if bytes.len() == chunk.len && volume.pack(&bytes)? == chunk.id {
                 packed_bytes += bytes.len() as u64;
             } else {
