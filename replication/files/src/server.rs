@@ -93,6 +93,12 @@ impl Server {
         act(&mut released.expect("a panic ends the process").tree)
     }
 
+    /// As [`Server::outside_hold`], but it skips the work during a hold.
+    pub(crate) fn unless_held<T>(&self, act: impl FnOnce(&mut Tree) -> Option<T>) -> Option<T> {
+        let mut ordered = lock(&self.ordered);
+        if ordered.holds == 0 { act(&mut ordered.tree) } else { None }
+    }
+
     /// Marks the log as broken, and tells the follower. Call this after a failed sync: the backing file may have lost
     /// writes that are in the log.
     pub(crate) fn abandon_log(&self) {

@@ -35,7 +35,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use self::writer::Guard;
+pub use self::writer::{Flush, Guard};
 use crate::volume::verifier;
 
 /// Empties the folder of a guard. Call it only while no file server runs, after the volume has settled.

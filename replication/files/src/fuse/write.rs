@@ -1,7 +1,8 @@
 //! The path of one write, from the kernel's request to its reply.
 //!
 //! 1. [`Write::serve`] makes sure that the old bytes around the write are intact.
-//! 2. [`Write::submit`] waits for the disk if this is bulk data. A hold then queues the write.
+//! 2. [`Write::submit`] waits for the disk if this is bulk data, or if the guard must save old bytes. A hold then queues the
+//!    write.
 //! 3. [`Write::apply`] runs under the lock of the tree. It checks the space, changes the file, and logs the change.
 //! 4. The reply waits for the agent only if the service is too far ahead of its standby.
 
@@ -48,6 +49,13 @@ impl Write {
 
     fn submit(self, server: &Arc<Server>, intact: Result<()>, bytes: &[u8], reply: ReplyWrite) {
         writeback::before_write(server, self.id, self.offset, bytes.len() as u64);
+
+        let changed = self.offset..self.offset.saturating_add(bytes.len() as u64);
+        if intact.is_ok()
+            && let Some(flush) = server.unless_held(|tree| tree.prepare_write(self.id, changed))
+        {
+            flush.run();
+        }
 
         let waits = server.syncs.waits();
         let shared = server.clone();

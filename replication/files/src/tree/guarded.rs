@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Change;
+use hedgerow_volume::guard::Flush;
 use rustix::io::{Errno, Result};
 
 use super::{Status, Tree};
@@ -42,6 +43,12 @@ impl Tree {
             // The truncation itself reports a refusal.
             let _ = self.before_change(id, file, status.size, slice);
         }
+    }
+
+    /// Lets the guard save the old bytes of an open file ahead of a write. Run the result without the lock.
+    pub(crate) fn prepare_write(&mut self, id: u64, range: Range<u64>) -> Option<Flush> {
+        let (file, size) = self.opened.file_and_size(id).ok()?;
+        self.guard.prepare_change(file, self.inode_map.inode(id), size, range)
     }
 
     /// Call this before `range` of a file of `size` bytes changes. The guard saves the old bytes that kept states need.

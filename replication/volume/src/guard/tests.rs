@@ -62,6 +62,26 @@ fn a_hot_extent_is_saved_once_and_a_gap_is_noticed() {
 }
 
 #[test]
+fn an_extent_does_not_change_before_its_prepared_copy_is_durable() {
+    let ways: [fn(&mut Run); 2] = [|run| run.write("a", 0..9), |run| _ = run.cut()];
+    for needs_the_copy in ways {
+        let mut run = Run::new(0);
+        run.write("a", 0..3 * EXTENT);
+        run.capture();
+        run.write("a", 2 * EXTENT..3 * EXTENT);
+
+        let file = run.open("a");
+        let inode = file.metadata().unwrap().ino();
+        let flush = run.guard.prepare_change(&file, inode, 3 * EXTENT, 0..9).unwrap();
+        run.guard.before_change(&file, inode, 3 * EXTENT, 2 * EXTENT..3 * EXTENT);
+        assert!(!flush.is_done(), "the change of another extent has waited for the disk");
+
+        needs_the_copy(&mut run);
+        assert!(flush.is_done());
+    }
+}
+
+#[test]
 fn only_a_sequential_overwrite_is_saved_in_advance() {
     for (order, hot) in [([0, 1, 2, 3], 7), ([0, 2, 3, 1], 4)] {
         let mut run = Run::new(0);
@@ -392,6 +412,10 @@ impl Run {
         let (status, seed) = (file.metadata().unwrap(), self.random.below(1 << 32).to_be_bytes());
         let mut bytes = vec![0; (range.end - range.start) as usize];
         blake3::Hasher::new().update(&seed).finalize_xof().fill(&mut bytes);
+        if self.random.below(2) == 0 {
+            let flush = self.guard.prepare_change(file, status.ino(), status.len(), range.clone());
+            flush.into_iter().for_each(Flush::run);
+        }
         self.guard.before_change(file, status.ino(), status.len(), range.clone());
         file.write_all_at(&bytes, range.start).unwrap();
         (status.ino(), bytes)

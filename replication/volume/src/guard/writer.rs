@@ -1,6 +1,7 @@
 //! The file server's side. If the old bytes of a change do not fit, the guard leaves a gap, and older states are lost.
 //! Only in a [trial](super::trial) does it refuse the change instead.
 
+mod flush;
 mod space;
 
 use std::collections::BTreeMap;
@@ -10,10 +11,13 @@ use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD};
 
+pub use self::flush::Flush;
+use self::flush::Records;
 use self::space::{SERVICE_BYTES, free_bytes};
 use super::trial::{self, Trial};
 use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict, neighbours};
@@ -50,10 +54,10 @@ pub struct Guard {
 /// The generation that takes new records.
 #[derive(Debug)]
 struct Open {
-    path: PathBuf,
-    file: File,
+    records: Arc<Records>,
     end: u64,
-    has_saved: bool,
+    /// Where the records end that may not be durable yet. Their extents are hot, but must not change before a sync.
+    unsynced: BTreeMap<Extent, u64>,
 }
 
 impl Guard {
@@ -103,7 +107,12 @@ impl Guard {
         self.cuts += 1;
         self.old_sizes.clear();
 
-        let is_intact = self.open.as_ref().is_some_and(|open| open.path.exists());
+        // The next generation lists the hot extents without their bytes, so those must be durable.
+        if self.open.as_ref().is_some_and(|open| open.sync_all().is_err()) {
+            self.leave_gap();
+        }
+
+        let is_intact = self.open.as_ref().is_some_and(|open| open.records.path.exists());
         self.is_on = self.folder.is_dir();
         if !self.is_on {
             self.open = None;
@@ -118,7 +127,7 @@ impl Guard {
 
         // A generation that only lists the hot extents can go on, unless that list has changed.
         let has_cooled = self.cool_down();
-        if has_cooled || self.open.as_ref().is_none_or(|open| open.has_saved) {
+        if has_cooled || self.open.as_ref().is_none_or(|open| open.records.saved_to() > 0) {
             self.begin();
         }
     }
@@ -131,10 +140,44 @@ impl Guard {
         }
     }
 
+    /// Saves the bytes for a coming [`Guard::before_change`], and leaves the sync to the caller. So other changes need
+    /// not wait for the disk. None: there is nothing to sync.
+    pub fn prepare_change(
+        &mut self,
+        file: impl AsFd,
+        inode: u64,
+        size: u64,
+        range: Range<u64>,
+    ) -> Option<Flush> {
+        let indexes = self.extents_to_save(inode, size, range)?;
+        let is_cold = |index: &u64| !self.hot.contains_key(&Extent { inode, index: *index });
+        let cold = indexes.clone().filter(is_cold).count() as u64;
+
+        // On a tight disk, the change itself decides what gives way.
+        if cold > 0 && self.can_save(cold) && self.save(file.as_fd(), inode, &indexes).is_err() {
+            self.leave_gap();
+        }
+        self.open.as_mut()?.flush_for(inode, &indexes)
+    }
+
     /// Call this before `range` of a readable file of `size` bytes is written, zeroed, cut off or added.
     pub fn before_change(&mut self, file: impl AsFd, inode: u64, size: u64, range: Range<u64>) {
+        let Some(indexes) = self.extents_to_save(inode, size, range) else { return };
+
+        // The copy must be durable before the overwrite begins.
+        let saved = self.save(file.as_fd(), inode, &indexes).and_then(|()| {
+            let flush = self.open.as_mut().and_then(|open| open.flush_for(inode, &indexes));
+            flush.map_or(Ok(()), |Flush { records, end }| records.sync(end))
+        });
+        if saved.is_err() {
+            self.leave_gap();
+        }
+    }
+
+    /// The indexes of the extents that must be hot for a change. None: the change destroys nothing that is guarded.
+    fn extents_to_save(&mut self, inode: u64, size: u64, range: Range<u64>) -> Option<Range<u64>> {
         if self.open.is_none() || range.is_empty() {
-            return;
+            return None;
         }
 
         // Only bytes that the file had at the last cut need a copy.
@@ -143,15 +186,12 @@ impl Guard {
         let old_end = size.min(self.old_size(inode, size));
         let end = range.end.min(old_end);
         if start >= end {
-            return;
+            return None;
         }
 
         let changed = start / EXTENT..end.div_ceil(EXTENT);
         let ahead = self.extents_ahead(inode, &changed);
-        let indexes = changed.start..old_end.div_ceil(EXTENT).min(changed.end + ahead);
-        if self.save(file.as_fd(), inode, indexes).is_err() {
-            self.leave_gap();
-        }
+        Some(changed.start..old_end.div_ceil(EXTENT).min(changed.end + ahead))
     }
 
     /// How many further extents share the sync of these. A database overwrites its recycled log from front to back.
@@ -251,8 +291,8 @@ impl Guard {
         *self.old_sizes.entry(inode).or_insert(size)
     }
 
-    /// Makes these extents hot, with at most one sync of their bytes. All other changes wait meanwhile.
-    fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: Range<u64>) -> io::Result<()> {
+    /// Makes these extents hot, and writes their bytes to the open generation. It does not sync.
+    fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: &Range<u64>) -> io::Result<()> {
         // An extent that is hot already needs no copy.
         let extent = |index| Extent { inode, index };
         let mut cold = indexes.end - indexes.start;
@@ -278,7 +318,7 @@ impl Guard {
 
         self.takes_space = true;
         let end_before = open.end;
-        for extent in indexes.map(extent) {
+        for extent in indexes.clone().map(extent) {
             if self.hot.contains_key(&extent) {
                 continue;
             }
@@ -291,6 +331,8 @@ impl Guard {
             let mut bytes = vec![0; end.min(status.len()).saturating_sub(start) as usize];
             file.read_exact_at(&mut bytes, start)?;
             open.append(extent, &bytes)?;
+            open.records.on_saved(open.end);
+            open.unsynced.insert(extent, open.end);
             self.hot.insert(extent, self.cuts);
         }
 
@@ -298,12 +340,6 @@ impl Guard {
         self.growth_bytes += saved_bytes.cast_signed();
         if let Some(trial) = &mut self.trial {
             trial.saved_bytes += saved_bytes;
-        }
-
-        // The copy must be durable before the overwrite begins. The first copy also needs the name of its generation.
-        open.file.sync_data()?;
-        if !std::mem::replace(&mut open.has_saved, true) {
-            File::open(&self.folder)?.sync_all()?;
         }
         Ok(())
     }
@@ -400,7 +436,8 @@ impl Open {
 
         let list: Vec<u8> = hot.flat_map(|extent| extent.header(0)).collect();
         file.write_all_at(&list, 0)?;
-        let mut open = Self { path, file, end: list.len() as u64, has_saved: false };
+        let records = Arc::new(Records::new(path, file));
+        let mut open = Self { records, end: list.len() as u64, unsynced: BTreeMap::new() };
 
         // A repeated extent pads the list to a sector.
         Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
@@ -412,9 +449,24 @@ impl Open {
         let bytes = if bytes.iter().all(|byte| *byte == 0) { &[0] } else { bytes };
         let record = [&extent.header(bytes.len() as u32), bytes].concat();
 
-        self.file.write_all_at(&record, self.end)?;
+        self.records.file.write_all_at(&record, self.end)?;
         self.end = (self.end + record.len() as u64).next_multiple_of(SECTOR);
         Ok(())
+    }
+
+    /// The sync that these extents still need.
+    fn flush_for(&mut self, inode: u64, indexes: &Range<u64>) -> Option<Flush> {
+        let synced_to = self.records.synced_to();
+        self.unsynced.retain(|_, end| *end > synced_to);
+
+        let extent = |index| Extent { inode, index };
+        let records = self.unsynced.range(extent(indexes.start)..extent(indexes.end));
+        let end = records.map(|(_, end)| *end).max()?;
+        Some(Flush { records: self.records.clone(), end })
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.records.sync(self.records.saved_to())
     }
 }
 
