@@ -2,11 +2,9 @@
 //!
 //! The kernel handles the other operations itself: locks, `poll`, permission checks, and `copy_file_range`, which
 //! becomes reads and writes.
-//!
-//! `READDIRPLUS` is off. Before Linux 6.13, its reply can give stale attributes to an inode that was evicted meanwhile,
-//! and this mount caches attributes for a year. An append would then overwrite data.
 
 mod convert;
+mod listing;
 mod write;
 
 use std::cell::RefCell;
@@ -20,8 +18,8 @@ use std::time::SystemTime;
 use fuser::{
     BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
     LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
-    Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{SeekFrom, XattrFlags};
 use rustix::io::Errno;
@@ -30,6 +28,7 @@ pub(crate) use self::convert::errno;
 use self::convert::{
     CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, timespec,
 };
+use self::listing::Listing;
 use self::write::Write;
 use crate::opened::AccessMode;
 use crate::server::Server;
@@ -46,7 +45,8 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_POSIX_ACL
             | InitFlags::FUSE_DONT_MASK
             | InitFlags::FUSE_PARALLEL_DIROPS
-            | InitFlags::FUSE_CACHE_SYMLINKS;
+            | InitFlags::FUSE_CACHE_SYMLINKS
+            | listing::flags();
         let refused = || io::Error::other("the kernel refuses the settings of the mount");
 
         config.add_capabilities(wanted & config.capabilities()).map_err(|_| refused())?;
@@ -381,7 +381,7 @@ impl Filesystem for Requests {
 
     fn opendir(&self, _: &Request, id: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.0.with_tree(|tree| tree.open_folder(id.0)) {
-            Ok(fd) => reply.opened(FileHandle(self.0.listings.insert(fd)), FopenFlags::empty()),
+            Ok(fd) => reply.opened(FileHandle(self.0.listings.insert(fd)), OPEN_FOLDER),
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -389,14 +389,28 @@ impl Filesystem for Requests {
     fn readdir(
         &self,
         _: &Request,
-        _: INodeNo,
+        id: INodeNo,
         handle: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let inode_map = &self.0.inode_map;
-        let folder = self.0.listings.folder(handle.0);
-        match folder.and_then(|folder| convert::list(&folder, offset, inode_map, &mut reply)) {
+        let listing = Listing { server: &self.0, folder: id.0, handle: handle.0, offset };
+        match listing.names(&mut reply) {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn readdirplus(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectoryPlus,
+    ) {
+        let listing = Listing { server: &self.0, folder: id.0, handle: handle.0, offset };
+        match listing.names_and_attributes(&mut reply) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(errno(error)),
         }
@@ -535,7 +549,8 @@ thread_local! {
 }
 
 /// The longest read or write. A worker that has served both a read and a write keeps twice this much memory.
-const REQUEST_BYTES_MAX: u32 = 256 << 10;
+pub(crate) const REQUEST_BYTES_MAX: u32 = 256 << 10;
 const OPEN: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
+const OPEN_FOLDER: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_CACHE_DIR);
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;

@@ -15,11 +15,9 @@ pub fn check() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("the file server needs root: run the agent as root".into());
     }
-    let system = rustix::system::uname();
-    let release = system.release().to_string_lossy();
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|n| n.parse().unwrap_or(0));
-    if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < LINUX_MIN {
-        let (major, minor) = LINUX_MIN;
+    if linux_version() < LINUX_MIN {
+        let ((major, minor), system) = (LINUX_MIN, rustix::system::uname());
+        let release = system.release().to_string_lossy();
         return Err(format!(
             "the file server needs Linux {major}.{minor}, and this is {release}: update the kernel"
         ));
@@ -42,6 +40,14 @@ pub fn check() -> Result<(), String> {
     connections().map(drop).map_err(|error| {
         format!("could not mount fusectl: {error}; mount it at {CONNECTIONS}, or leave the user namespace")
     })
+}
+
+/// The major and the minor version of the kernel.
+pub(crate) fn linux_version() -> (u32, u32) {
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|n| n.parse().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 /// Whether the mount of a file server, alive or dead, is at `state`. That path is absolute and has no links.
@@ -153,6 +159,13 @@ impl Mounted {
             let _ = unmount_dead(state);
         }
         Ok((found?, device))
+    }
+
+    /// Lets the kernel read ahead by this much. Call it after the handshake, which resets the value.
+    pub(crate) fn set_readahead(&self, bytes: u32) {
+        // In a container, `/sys` may be read-only. The default only takes more requests.
+        let setting = format!("/sys/class/bdi/0:{}/read_ahead_kb", self.connection);
+        let _ = fs::write(setting, (bytes >> 10).to_string());
     }
 }
 

@@ -20,7 +20,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::net::SocketFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
-use crate::fuse::Requests;
+use crate::fuse::{REQUEST_BYTES_MAX, Requests};
 use crate::journal::{self, Journal, Waker};
 use crate::mount::{self, Mounted};
 use crate::pages::Flusher;
@@ -89,6 +89,8 @@ impl Running {
         // The rest of the interval is for the disk.
         let delay = interval * 4 / 5;
         let ended = spawn_threads(&server, device, delay).map_err(could_not("serve", state))?;
+        // With more, each page fault in a mapped file would read more of a slow card.
+        mounted.set_readahead(REQUEST_BYTES_MAX);
         // A mapped page then waits up to a quarter of the interval for the ticker.
         flusher.begin(server.clone(), mounted.root.proc_path(), interval * 3 / 4);
         Ok(Running { listener, mounted, server, ended, lock })

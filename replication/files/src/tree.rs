@@ -31,6 +31,7 @@ use rustix::process::{Resource, getrlimit};
 pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
 pub(crate) use self::content::{Outcome, ZEROING};
+pub(crate) use self::emptying::SPARE_PREFIX;
 pub(crate) use self::entries::New;
 pub(crate) use self::inode_map::InodeMap;
 use crate::journal::Journal;

@@ -1,21 +1,19 @@
 //! Conversions between the types of `fuser` and the types of the tree.
 
 use std::ffi::OsStr;
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    FileAttr, FileType, Generation, INodeNo, OpenAccMode, OpenFlags, Owner, ReplyAttr,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, Request, TimeOrNow,
+    FileAttr, FileType, Generation, INodeNo, OpenAccMode, OpenFlags, Owner, ReplyAttr, ReplyEmpty,
+    ReplyEntry, Request, TimeOrNow,
 };
-use rustix::fs::{RawDir, SeekFrom, Timespec, UTIME_NOW};
+use rustix::fs::{Timespec, UTIME_NOW};
 use rustix::io::{Errno, Result};
 
 use crate::nodes::Name;
 use crate::opened::AccessMode;
-use crate::tree::{Caller, InodeMap, Status};
+use crate::tree::{Caller, Status};
 
 pub(crate) fn errno(error: Errno) -> fuser::Errno {
     // After `ENOSYS`, the kernel never sends this kind of request again, and treats each later fsync as successful.
@@ -90,49 +88,7 @@ pub(super) fn attributes(id: u64, status: &Status) -> FileAttr {
     }
 }
 
-/// Adds the entries from `offset` on, as many as fit. The kernel lists one handle at a time.
-pub(super) fn list(
-    folder: &OwnedFd,
-    offset: u64,
-    inode_map: &InodeMap,
-    reply: &mut ReplyDirectory,
-) -> Result<()> {
-    rustix::fs::seek(folder, SeekFrom::Start(offset))?;
-    let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
-    let mut entries = RawDir::new(folder, &mut buffer);
-    while let Some(entry) = entries.next() {
-        let entry = match entry {
-            // The folder was removed.
-            Err(Errno::NOENT) => break,
-            entry => entry?,
-        };
-        let mut file_type = entry.file_type();
-        if file_type == rustix::fs::FileType::Unknown {
-            let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
-            file_type = match entry.file_name().to_bytes() {
-                // The parent of a top-level folder is the mount. A `stat` of the mount would send a request to this
-                // server.
-                b".." => rustix::fs::FileType::Directory,
-                name => match rustix::fs::statat(folder, name, flags) {
-                    Ok(stat) => rustix::fs::FileType::from_raw_mode(stat.st_mode),
-                    Err(_) => continue,
-                },
-            };
-        }
-        let (id, name) = (inode_map.id(entry.ino()), entry.file_name().to_bytes());
-        if reply.add(
-            INodeNo(id),
-            entry.next_entry_cookie(),
-            kind(file_type),
-            OsStr::from_bytes(name),
-        ) {
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn kind(kind: rustix::fs::FileType) -> FileType {
+pub(super) fn kind(kind: rustix::fs::FileType) -> FileType {
     use rustix::fs::FileType as Backing;
     match kind {
         Backing::RegularFile | Backing::Unknown => FileType::RegularFile,
@@ -172,4 +128,3 @@ pub(super) fn timespec(time: TimeOrNow) -> Timespec {
 
 /// How long the kernel caches names and attributes. Each change passes through the kernel, so the cache is never stale.
 pub(super) const CACHE_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
-const LISTING_BYTES: usize = 4096;

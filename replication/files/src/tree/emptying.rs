@@ -66,4 +66,4 @@ impl Tree {
 /// Fewer old bytes are copied.
 const REPLACED_BYTES_MIN: u64 = 8 << 20;
 /// The new file has this name for a moment. A power cut at that moment can leave it behind, empty.
-const SPARE_PREFIX: &str = ".hedgerow-emptied-";
+pub(crate) const SPARE_PREFIX: &str = ".hedgerow-emptied-";

@@ -26,6 +26,37 @@ fn a_write_is_logged_as_what_it_changes() {
 }
 
 #[test]
+fn the_kernel_repeats_a_listing_until_its_folder_changes() {
+    let Some(fixture) = Fixture::new() else { return };
+    let names = (0..2000).map(|number| fixture.settings.state.join(number.to_string()));
+    names.for_each(|path| fs::write(path, "old").unwrap());
+    let served = fixture.serve();
+
+    // A worker reads each request with one call.
+    let requests = || {
+        let counts = fs::read_to_string(format!("/proc/{}/io", served.child.id())).unwrap();
+        let reads = counts.lines().find_map(|line| line.strip_prefix("syscr: "));
+        reads.unwrap().parse::<u64>().unwrap()
+    };
+    let total_bytes = || {
+        let entries = fs::read_dir(served.path("")).unwrap();
+        entries.map(|entry| rustix::fs::stat(entry.unwrap().path()).unwrap().st_size).sum::<i64>()
+    };
+    assert_eq!(total_bytes(), 6000);
+    let before = requests();
+    assert_eq!(total_bytes(), 6000);
+    assert!(requests() - before < 10, "{} requests", requests() - before);
+
+    fs::write(served.path("new"), "a longer one").unwrap();
+    assert_eq!(total_bytes(), 6012);
+    fs::rename(served.path("new"), served.path("7")).unwrap();
+    assert_eq!(total_bytes(), 6009);
+    fs::remove_file(served.path("7")).unwrap();
+    assert_eq!(total_bytes(), 5997);
+    served.assert_replays();
+}
+
+#[test]
 fn a_file_is_logged_under_a_name_that_nobody_has_looked_up() {
     let Some(fixture) = Fixture::new() else { return };
     let state = &fixture.settings.state;
