@@ -52,10 +52,24 @@ impl WriteBehind {
     }
 }
 
-#[expect(unsafe_code, reason = "rustix has no `sync_file_range`")]
+/// Begins to write the changed content of a file to its disk.
+pub fn start_writeback(file: BorrowedFd<'_>) -> io::Result<()> {
+    sync_file_range(file, WHOLE_FILE, libc::SYNC_FILE_RANGE_WRITE)
+}
+
+/// Waits for the writes of a file that have begun. That makes nothing durable. It reports a write error once, as `fsync`
+/// does.
+pub fn finish_writeback(file: BorrowedFd<'_>) -> io::Result<()> {
+    sync_file_range(file, WHOLE_FILE, libc::SYNC_FILE_RANGE_WAIT_AFTER)
+}
+
 fn write_range(file: BorrowedFd<'_>, range: Range<u64>) -> io::Result<()> {
+    sync_file_range(file, range, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
+}
+
+#[expect(unsafe_code, reason = "rustix has no `sync_file_range`")]
+fn sync_file_range(file: BorrowedFd<'_>, range: Range<u64>, flags: u32) -> io::Result<()> {
     let [start, len] = [range.start, range.end - range.start].map(u64::cast_signed);
-    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: The call takes no pointer, and the descriptor is open.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) } == 0 {
         return Ok(());
@@ -68,6 +82,8 @@ fn write_range(file: BorrowedFd<'_>, range: Range<u64>) -> io::Result<()> {
     }
 }
 
+/// For the kernel, no length means up to the end.
+const WHOLE_FILE: Range<u64> = 0..0;
 const PIECE_TIME: Duration = Duration::from_millis(8);
 /// With shorter writes, an SD card stays far below its speed.
 const PIECE_BYTES_MIN: u64 = 64 << 10;

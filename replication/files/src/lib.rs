@@ -18,6 +18,7 @@
 //! this lock.
 
 mod cache;
+mod clean;
 mod control;
 mod fuse;
 mod journal;

@@ -4,16 +4,21 @@
 //! connection. No thread blocks for an acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::thread;
 
 use fuser::ReplyEmpty;
+use hedgerow_sys::write_behind::finish_writeback;
+use rustix::io::Result;
 
+use crate::clean::sync_file_system;
 use crate::fuse::errno;
 use crate::journal::Tickets;
 use crate::lock;
 use crate::server::Server;
+use crate::writeback::errno_of;
 
 /// The pending fsyncs, and the writes that wait like them. Both lists are bounded, because the kernel sends one such
 /// request at a time for each open file or folder.
@@ -51,7 +56,7 @@ struct Fsync {
 
 /// Serves an fsync of the file or folder `id`. The reply may be sent after this call, and by another thread.
 pub(crate) fn fsync(
-    server: &Server,
+    server: &Arc<Server>,
     id: u64,
     file: Arc<OwnedFd>,
     only_data: bool,
@@ -77,11 +82,10 @@ pub(crate) fn fsync(
 }
 
 /// Waits for the local disk. An error is reported at once, and a success when the agent has acknowledged the ticket.
-fn sync_and_reply(server: &Server, Fsync { id, file, only_data, ticket, reply }: Fsync) {
-    let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
+fn sync_and_reply(server: &Arc<Server>, Fsync { id, file, only_data, ticket, reply }: Fsync) {
     server.writeback.unmark(id, only_data);
     // The writeback thread may have consumed a write error of this file.
-    let result = sync(file).and(server.writeback.take_error(id));
+    let result = sync_locally(server, id, &file, only_data).and(server.writeback.take_error(id));
 
     if result.is_err() {
         server.syncs.withdraw(ticket);
@@ -92,6 +96,29 @@ fn sync_and_reply(server: &Server, Fsync { id, file, only_data, ticket, reply }:
         Ok(()) => server.syncs.when_answered(ticket, id, || reply.ok()),
         Err(error) => reply.error(errno(error)),
     }
+}
+
+/// Makes a node durable on this board. A [clean](crate::clean) one needs no flush.
+fn sync_locally(server: &Arc<Server>, id: u64, file: &OwnedFd, only_data: bool) -> Result<()> {
+    let mut clean = lock(&server.writeback.clean);
+    if clean.is_clean(id, only_data) {
+        drop(clean);
+        // A `syncfs` may have succeeded after an earlier write of this file had failed.
+        return finish_writeback(file.as_fd()).map_err(errno_of);
+    }
+
+    let (covered, wants_syncfs) = (clean.version(), clean.wants_syncfs(id));
+    drop(clean);
+    if wants_syncfs {
+        // No fsync waits for this. Without the thread, each node gets its own flush.
+        let server = server.clone();
+        drop(thread::Builder::new().name("syncfs".into()).spawn(move || sync_file_system(&server)));
+    }
+
+    let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
+    sync(file)?;
+    lock(&server.writeback.clean).on_synced(id, only_data, covered);
+    Ok(())
 }
 
 impl Syncs {

@@ -9,13 +9,15 @@
 //! Files are synced one by one, because `syncfs` also writes the log and the data of other services.
 
 use std::collections::HashMap;
+use std::os::fd::AsFd;
 use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_volume::fs::WriteBehind;
+use hedgerow_sys::write_behind::{WriteBehind, finish_writeback, start_writeback};
 use rustix::io::{Errno, Result};
 
+use crate::clean::Clean;
 use crate::lock;
 use crate::opened::Opened;
 use crate::server::Server;
@@ -25,6 +27,7 @@ pub(crate) struct Writeback {
     /// Held during a round, and while bulk data is written. Only this lock is taken before that of the tree.
     round: Mutex<()>,
     bulk: WriteBehind,
+    pub(crate) clean: Mutex<Clean>,
     pending: Mutex<Pending>,
     marked: Condvar,
     errors: Mutex<Errors>,
@@ -62,6 +65,17 @@ struct Errors {
 impl Writeback {
     /// Call this after the change.
     pub(crate) fn mark(&self, id: u64, dirty: Dirty) {
+        self.note_change(id);
+        self.schedule(id, dirty);
+    }
+
+    /// Call this after a change that the sync of a folder makes durable, but that an fsync of this node must cover, too.
+    pub(crate) fn note_change(&self, id: u64) {
+        lock(&self.clean).on_change(id);
+    }
+
+    /// Adds a node to the next round.
+    fn schedule(&self, id: u64, dirty: Dirty) {
         let mut pending = lock(&self.pending);
         let is_full = pending.nodes.len() == NODES_MAX;
         match pending.nodes.get_mut(&id) {
@@ -78,6 +92,11 @@ impl Writeback {
 
     /// Call this after a change of the content.
     pub(crate) fn mark_content(&self, id: u64, dirty: Dirty, opened: &Opened) {
+        self.note_change(id);
+        self.schedule_after_close(id, dirty, opened);
+    }
+
+    fn schedule_after_close(&self, id: u64, dirty: Dirty, opened: &Opened) {
         let mut pending = lock(&self.pending);
         if opened.writable(id).is_some() {
             // The content of an open file waits for its last close.
@@ -85,7 +104,7 @@ impl Writeback {
             *before = dirty.min(*before);
         } else {
             drop(pending);
-            self.mark(id, dirty);
+            self.schedule(id, dirty);
         }
     }
 
@@ -93,14 +112,14 @@ impl Writeback {
     pub(crate) fn on_release(&self, id: u64, opened: &Opened) {
         let deferred = lock(&self.pending).deferred.remove(&id);
         if let Some(dirty) = deferred {
-            self.mark_content(id, dirty, opened);
+            self.schedule_after_close(id, dirty, opened);
         }
     }
 
     /// Call this before the last round. The kernel releases no handle after an abort.
     pub(crate) fn release_all(&self) {
         let deferred = std::mem::take(&mut lock(&self.pending).deferred);
-        deferred.into_iter().for_each(|(id, dirty)| self.mark(id, dirty));
+        deferred.into_iter().for_each(|(id, dirty)| self.schedule(id, dirty));
     }
 
     /// Call this for a node that no longer exists. A new file may get its number.
@@ -170,16 +189,27 @@ pub(crate) fn round(server: &Server) {
     drop(pending);
 
     // Symlinks and forgotten nodes cannot be opened, so they need `syncfs`, too.
-    let is_synced = !needs_syncfs && nodes.into_keys().all(|id| sync_node(server, id).is_ok());
+    let is_synced = !needs_syncfs && sync_nodes(server, nodes.into_keys()).is_ok();
     if !is_synced && let Ok(root) = server.backing.open_itself() {
         // The service learns of an error from its next fsync of that file.
         let _ = rustix::fs::syncfs(root);
     }
 }
 
-fn sync_node(server: &Server, id: u64) -> Result<()> {
-    let Some(fd) = server.with_tree(|tree| tree.open_to_sync(id))? else { return Ok(()) };
-    write_back(server, id, || rustix::fs::fsync(&fd))
+/// Writes the content of all nodes before it syncs the first one. So they share one commit of the file system's journal.
+fn sync_nodes(server: &Server, ids: impl Iterator<Item = u64>) -> Result<()> {
+    let mut files = Vec::new();
+    for id in ids {
+        files.extend(server.with_tree(|tree| tree.open_to_sync(id))?.map(|fd| (id, fd)));
+    }
+
+    for step in [start_writeback, finish_writeback] {
+        for (id, fd) in &files {
+            write_back(server, *id, || step(fd.as_fd()).map_err(errno_of))?;
+        }
+    }
+
+    files.iter().try_for_each(|(id, fd)| write_back(server, *id, || rustix::fs::fsync(fd)))
 }
 
 /// Call this before a write. If it continues bulk data, it waits until the disk has most of the earlier bytes.
@@ -193,8 +223,7 @@ pub(crate) fn before_write(server: &Server, id: u64, offset: u64, length: u64) {
         let earlier = offset.saturating_sub(length)..offset;
         // The service learns of an error from its next fsync.
         let _ = write_back(server, id, || {
-            let written = server.writeback.bulk.after_append(&file, earlier);
-            written.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+            server.writeback.bulk.after_append(&file, earlier).map_err(errno_of)
         });
     }
 }
@@ -207,6 +236,10 @@ fn write_back(server: &Server, id: u64, write: impl FnOnce() -> Result<()>) -> R
         server.abandon_log();
     }
     result
+}
+
+pub(crate) fn errno_of(error: std::io::Error) -> Errno {
+    Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
 /// For more nodes, one `syncfs` is cheaper than a flush of the disk for each.

@@ -57,6 +57,7 @@ impl Tree {
             let _ = rustix::fs::unlinkat(&parent, &*name.text, flags);
         })?;
         let (id, parent) = (self.inode_map.id(status.inode), name.parent);
+        self.writeback.note_change(id);
         if status.kind() == NodeKind::File {
             self.guard.created(status.inode);
             self.verifier.created(status.inode);

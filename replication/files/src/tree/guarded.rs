@@ -87,8 +87,8 @@ impl Tree {
         ids: impl IntoIterator<Item = u64>,
         act: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let mut files = Vec::new();
-        for id in ids {
+        let (ids, mut files) = (Vec::from_iter(ids), Vec::new());
+        for id in ids.iter().copied() {
             if self.nodes.kind(id) == Some(NodeKind::File)
                 && let Ok(fd) = self.node_fd(id)
             {
@@ -99,6 +99,8 @@ impl Tree {
 
         let result = act(self);
 
+        // On ext4, the fsync of a renamed file also makes its new name durable. Programs rely on that.
+        ids.into_iter().for_each(|id| self.writeback.note_change(id));
         for status in files.iter().flat_map(|fd| Status::of(fd)) {
             self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
         }

@@ -1,9 +1,10 @@
 //! What reaches the disk without an fsync, and what stays in the page cache.
 
-use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
+use std::{fs, thread};
 
 use hedgerow_testkit::has_programs;
 
@@ -51,6 +52,51 @@ fn a_byte_that_was_appended_or_read_is_cached_once() {
     eventually(is_cached_once);
 }
 
+#[test]
+fn only_the_fsync_of_a_changed_file_flushes_the_disk() {
+    let Some(OnDisk(served)) = &on_own_disk_with(&[], NO_WRITEBACK_MS) else { return };
+    let flushes_for_fsync = |name: &str| {
+        let before = flushes(served);
+        fs::File::open(served.path(name)).unwrap().sync_all().unwrap();
+        flushes(served) - before
+    };
+
+    // An earlier process may have left such files unsynced. Many of them share one `syncfs`.
+    let below = served.backing();
+    (0..200).for_each(|name| fs::write(below.proc_path().join(name.to_string()), "old").unwrap());
+    assert!((0..32).all(|name| flushes_for_fsync(&name.to_string()) > 0));
+    let first_without_flush = (32..190).find(|name| {
+        thread::sleep(Duration::from_millis(100));
+        flushes_for_fsync(&name.to_string()) == 0
+    });
+    assert!((first_without_flush.unwrap()..200).all(|it| flushes_for_fsync(&it.to_string()) == 0));
+
+    let changes: [(&str, Change); 9] = [
+        ("1", |path| open(path).unwrap().write_all_at(b"new", 0).unwrap()),
+        ("2", |path| map(&open(path).unwrap())[0] = b'!'),
+        ("3", |path| open(path).unwrap().set_len(1).unwrap()),
+        ("4", |path| rustix::fs::chmod(path, 0o600.into()).unwrap()),
+        ("5", |path| fs::hard_link(path, path.with_file_name("link")).unwrap()),
+        ("moved", |path| fs::rename(path.with_file_name("6"), path).unwrap()),
+        ("empty", |path| drop(open(path).unwrap())),
+        ("folder", |path| fs::create_dir(path).unwrap()),
+        ("", |path| fs::remove_file(path.join("7")).unwrap()),
+    ];
+    for (name, change) in changes {
+        change(&served.path(name));
+        assert!(flushes_for_fsync(name) > 0, "{name}");
+        assert_eq!(flushes_for_fsync(name), 0, "{name}");
+    }
+}
+
+/// How often the disk below the state folder has flushed its cache.
+fn flushes(served: &Served) -> u64 {
+    let device = served.fixture.folder.path().join("disk").metadata().unwrap().dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let counts = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).unwrap();
+    counts.split_whitespace().nth(15).unwrap().parse().unwrap()
+}
+
 fn cached_bytes(path: &Path) -> usize {
     let mut fincore = Command::new("fincore");
     fincore.args(["-bno", "RES", "/dev/stdin"]).stdin(fs::File::open(path).unwrap());
@@ -59,13 +105,20 @@ fn cached_bytes(path: &Path) -> usize {
 
 /// Serves a folder of an ext4 in the file `image`.
 fn on_own_disk(programs: &[&str]) -> Option<OnDisk> {
+    on_own_disk_with(programs, 200)
+}
+
+fn on_own_disk_with(programs: &[&str], every_ms: u32) -> Option<OnDisk> {
     let mut fixture =
         Fixture::new().filter(|_| has_programs(&["mkfs.ext4"]) && has_programs(programs))?;
     let script = "mkfs.ext4 -q image 16M && mkdir disk && mount -o loop,commit=600 image disk && mkdir disk/state";
     assert!(shell(&fixture, script).status.success());
     fixture.settings.state.set_file_name("disk/state");
+    (fixture.settings.every_ms, fixture.settings.waits) = (every_ms, false);
     Some(OnDisk(fixture.serve()))
 }
+
+type Change = fn(&Path);
 
 struct OnDisk(Served);
 
@@ -78,3 +131,5 @@ impl Drop for OnDisk {
 fn shell(fixture: &Fixture, script: &str) -> Output {
     Command::new("sh").args(["-c", script]).current_dir(&fixture.folder).output().unwrap()
 }
+
+const NO_WRITEBACK_MS: u32 = 3_600_000;
