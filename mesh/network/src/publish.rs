@@ -17,6 +17,7 @@ mod http;
 mod local;
 mod neighbours;
 mod pick;
+mod relay;
 mod routes;
 mod shares;
 pub mod supervisor_socket;

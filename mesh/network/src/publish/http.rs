@@ -9,6 +9,7 @@
 
 mod body;
 mod client;
+mod counted;
 pub(super) mod fuzz;
 mod headers;
 mod instance;

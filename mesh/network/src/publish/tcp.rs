@@ -9,14 +9,14 @@ use hedgerow_core::interface::views::NO_EPOCH;
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_sys::tasks::SpawnTask as _;
 use rustix::net::sockopt;
-use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::relay::relay;
 use super::supervisor_socket::Client;
-use super::traffic::{Counted, Counters, Traffic};
+use super::traffic::{Counters, Traffic};
 use super::tunnel::{pieces, session};
 use super::upstream::{Route, Upstream};
 use super::{Capacity, Picker};
@@ -33,8 +33,6 @@ pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 /// The idle time after which TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// The buffer of each direction, bytes.
-const BUFFER: usize = 32 * 1024;
 
 /// The connection to a service.
 pub(super) enum Server {
@@ -116,9 +114,7 @@ pub(super) async fn proxy(
     let copy = async {
         match &mut server {
             Server::Direct(server) => {
-                let mut counted = Counted(&mut *server, counters);
-                let copied =
-                    copy_bidirectional_with_sizes(&mut client, &mut counted, BUFFER, BUFFER).await;
+                let copied = relay(&mut client, server, &counters).await;
                 copied
                     .inspect(|_| [&client, &*server].into_iter().for_each(set_graceful_close))
                     .is_ok()

@@ -1,15 +1,11 @@
 //! Traffic metrics of the published ports. They are counted on the board at which a client arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
 
 use hedgerow_core::interface::io::PublishedView;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
 use super::upstream::{Places, Route, Upstream, service_of};
@@ -194,41 +190,5 @@ impl Counters {
             latency_sum_us: self.latency_sum_us.get(),
             queue_sum_us: self.queue_sum_us.get(),
         }
-    }
-}
-
-/// A connection to an instance whose bytes are counted.
-pub(super) struct Counted<T>(pub(super) T, pub(super) Arc<Counters>);
-
-impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = bytes.filled().len();
-        ready!(Pin::new(&mut self.0).poll_read(cx, bytes))?;
-        self.1.bytes_out.add(bytes.filled().len() - before);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.0).poll_write(cx, bytes))?;
-        self.1.bytes_in.add(written);
-        Poll::Ready(Ok(written))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -20,10 +20,11 @@ use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
 use super::body::Body;
+use super::counted::Counted;
 use super::wire::Wire;
 use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::publish::supervisor_socket::Client;
-use crate::publish::traffic::{Counted, Counters};
+use crate::publish::traffic::Counters;
 use crate::publish::upstream::{Route, Upstream};
 use crate::publish::{Choice, Place, Task, clients_max, tcp};
 
