@@ -108,8 +108,9 @@ impl Fetcher {
         job: &Job,
     ) -> Result<Transferred, FetchError> {
         let queue = self.store_workers.of(&job.instance)?;
-        let (held, accepts_in_place) =
-            queue.run(|worker| (held(worker), worker.site.accepts_in_place())).await?;
+        let asked = queue
+            .run(|worker| (held(worker), worker.site.accepts_in_place(), worker.site.has_volume()));
+        let (held, accepts_in_place, has_volume) = asked.await?;
         let held = held?;
         if held.iter().any(|state| state.id == job.id) {
             return Ok(Transferred::default());
@@ -121,7 +122,7 @@ impl Fetcher {
             instance: job.instance.clone(),
             id: job.id,
             held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
-            accepts_deltas: true,
+            accepts_deltas: has_volume,
         };
         let Ok(_permit) = streams.permits.acquire().await else {
             return Err(BulkError::Closed.into());

@@ -145,7 +145,9 @@ pub struct Want {
     pub(crate) id: CheckpointId,
     /// Complete states that the receiver has, newest last.
     pub(crate) held: List<HeldState, HELD_MAX>,
-    /// Whether the receiver can decode deltas of files.
+    /// Whether the receiver has a volume, and can decode deltas of its files. Release 0.1 refuses a longer message, and
+    /// serves no instance with a volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) accepts_deltas: bool,
 }
 

@@ -149,7 +149,7 @@ pub(super) fn want(seq: u64) -> Want {
         instance: shop(),
         id: id(1, seq),
         held: List::new(),
-        accepts_deltas: true,
+        accepts_deltas: false,
     }
 }
 

@@ -126,8 +126,7 @@ async fn a_target_that_knows_no_deltas_of_files_gets_all_rows() {
     let (mut a, b) = saved_again(MB, MB).await;
     let base = on(&a.queue, |worker| worker.storage.in_place().kept_root(id(1, 2))).await;
     let held = List::capped([HeldState { id: id(1, 2), hash: base.unwrap().unwrap().hash() }]);
-    let mut channel =
-        ask(&mut a, &b, Want { version: VERSION, held, accepts_deltas: false, ..want(3) }).await;
+    let mut channel = ask(&mut a, &b, Want { version: VERSION, held, ..want(3) }).await;
 
     let frame = loop {
         match channel.incoming.receive(TIMEOUT).await.unwrap().unwrap() {
