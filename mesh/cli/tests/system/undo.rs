@@ -216,8 +216,9 @@ fn a_time_after_a_rollback_does_not_bring_the_discarded_data_back() {
     assert_eq!(rewinds[0]["state"], kept(board).last().unwrap()["state"], "{rewinds}");
 
     // After a second rewind, the first one is known only from the list.
-    let after_rollback = jiff::Timestamp::now().as_second();
-    until("a second has passed", || jiff::Timestamp::now().as_second() > after_rollback);
+    // Times have whole seconds, and that of a rewind can be one second early.
+    let after_rollback = jiff::Timestamp::now().as_second() + 1;
+    until("two seconds have passed", || jiff::Timestamp::now().as_second() > after_rollback + 1);
     start_after(board, dir, &["rollback", "db", "2", "--with-data"], "v2");
     let time = jiff::Timestamp::from_second(after_rollback).unwrap().to_string();
     let (_, start) = start_after(board, dir, &["restore", "db", "--at", &time], "v2");
