@@ -18,6 +18,7 @@ use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow_sys::clock;
 use hedgerow_sys::mounts::Mount;
 use rustix::event::PollFlags;
 use rustix::io::Errno;
@@ -190,6 +191,14 @@ impl Cgroup {
     }
 }
 
+/// A name for a group of this process. It ends with the process id, which [`sweep`] reads.
+///
+/// The id alone repeats after a reboot, and in each PID namespace. An agent that cleans up after a killed shim would then
+/// kill the service of another agent.
+pub(crate) fn unique_name(label: &str) -> String {
+    format!("{label}-{:x}-{}", clock::now_ns(), std::process::id())
+}
+
 fn remove_groups(top: &Path) {
     for entry in fs::read_dir(top).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -284,8 +293,7 @@ mod tests {
     use super::*;
 
     fn group(name: &str) -> Option<Cgroup> {
-        let name = format!("{name}-{}", std::process::id());
-        let group = Cgroup::create(&name, Limits::default());
+        let group = Cgroup::create(&unique_name(name), Limits::default());
         group.inspect_err(|error| hedgerow_testkit::skip(&format!("no cgroup here: {error}"))).ok()
     }
 
@@ -312,6 +320,20 @@ mod tests {
         sweep();
         assert!(!orphan.exists() && living.path().exists());
         living.remove();
+    }
+
+    #[test]
+    fn the_cleanup_of_an_earlier_group_spares_a_later_one_of_the_same_service_and_process_id() {
+        let Some(earlier) = group("twin") else { return };
+        earlier.remove();
+        let later = group("twin").unwrap();
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        later.add(Pid::from_child(&child)).unwrap();
+
+        earlier.kill_and_remove(Duration::from_secs(20));
+        assert!(later.is_populated());
+        assert!(later.kill_and_remove(Duration::from_secs(20)));
+        child.wait().unwrap();
     }
 
     #[test]

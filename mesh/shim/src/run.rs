@@ -16,7 +16,7 @@ use rustix::process::{
     wait,
 };
 
-use super::cgroup::Cgroup;
+use super::cgroup::{Cgroup, unique_name};
 use super::contain;
 use super::fork::fork;
 use super::frames::{Frames, frame};
@@ -92,8 +92,7 @@ impl Run {
         pauses: bool,
     ) -> Result<Self, SpawnError> {
         // The cgroup comes before the user namespace: afterwards the host's files may be out of reach.
-        let name =
-            format!("{}-{}-{}", instance.service, instance.ordinal, getpid().as_raw_nonzero());
+        let name = unique_name(&format!("{}-{}", instance.service, instance.ordinal));
         // The init has a second thread for pauses.
         let pids = instance.limits.pids.map(|pids| pids.saturating_add(pauses.into()));
         let cgroup = Cgroup::create(&name, Limits { pids, ..instance.limits }).ok();
