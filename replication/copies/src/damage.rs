@@ -28,7 +28,7 @@ const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
 const UNREPAIRED_MAX: usize = 1024;
 const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
-const TORN_LOG: &str = "the write log on this board ended with unreadable bytes at the takeover. If a power cut has interrupted a write, that is harmless. If not, the service has lost its last synced writes";
+const DAMAGED_LOG: &str = "the write log on this board had a damaged record at the takeover, so the service may have lost its last synced writes";
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -102,8 +102,8 @@ pub struct Note {
     damage_in_use: Option<String>,
     /// Whether a takeover has found its write log damaged. It lasts as long as `found`.
     has_lost_writes: bool,
-    /// Whether the log of a takeover had an end that may be torn or damaged. It lasts as long as `found`.
-    has_torn_log: bool,
+    /// Whether the log of a takeover had damage after its confirmed position. It lasts as long as `found`.
+    has_damaged_log: bool,
     /// The damage since the last pass that found none.
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
@@ -143,7 +143,7 @@ impl Note {
             suspects: std::mem::take(&mut self.suspects),
             damage_in_use: self.damage_in_use.take().filter(|_| self.is_recent),
             has_lost_writes: self.has_lost_writes && self.is_recent,
-            has_torn_log: self.has_torn_log && self.is_recent,
+            has_damaged_log: self.has_damaged_log && self.is_recent,
             ..Self::default()
         };
     }
@@ -208,7 +208,7 @@ impl Note {
             .clone()
             .into_iter()
             .chain(self.has_lost_writes.then(|| LOST_WRITES.to_owned()))
-            .chain(self.has_torn_log.then(|| TORN_LOG.to_owned()))
+            .chain(self.has_damaged_log.then(|| DAMAGED_LOG.to_owned()))
             .chain(found)
             .chain(waiting)
             .reduce(|a, b| format!("{a}; {b}"))?;
@@ -279,11 +279,11 @@ impl DamageLog<'_> {
             return self.record_lost_writes();
         }
 
-        // But it can also lower the confirmed position, so unreadable bytes after that position may be a loss, too.
-        if replayed.dropped_bytes > 0 {
-            tracing::warn!(instance = %self.0.instance, replayed.dropped_bytes, "{TORN_LOG}");
+        // But it can also lower the confirmed position, so damage after that position may be a loss, too.
+        if replayed.is_end_damaged {
+            tracing::error!(instance = %self.0.instance, replayed.dropped_bytes, "{DAMAGED_LOG}: check the disk");
             if replay == Replay::ForStart {
-                self.note_damage(|note| note.has_torn_log = true);
+                self.note_damage(|note| note.has_damaged_log = true);
             }
         }
     }

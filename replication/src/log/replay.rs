@@ -39,6 +39,9 @@ pub struct Replayed {
     pub end: Position,
     /// Bytes after `end` that are not intact records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
     pub dropped_bytes: u64,
+    /// Whether the record at `end` was written completely, and has changed since. An interrupted write does not count.
+    #[doc(hidden)]
+    pub is_end_damaged: bool,
 }
 
 /// Applies all changes after the state `from` to `root`, and makes the result durable. `folder` contains the log.
@@ -129,6 +132,7 @@ pub fn for_each_change_on<E: From<LogError>>(
         let Some(id) = found.next else {
             done.end.offset = found.offset;
             done.dropped_bytes = segment.stray_bytes(found.offset)?;
+            done.is_end_damaged = done.dropped_bytes > 0 && !segment.is_torn_at(found.offset)?;
             break;
         };
         done.end = Position::of(id);
@@ -138,7 +142,8 @@ pub fn for_each_change_on<E: From<LogError>>(
 
 impl Replayed {
     fn nothing(from: CkptId) -> Self {
-        Self { changes: 0, bytes: 0, end: Position::of(from), dropped_bytes: 0 }
+        let end = Position::of(from);
+        Self { changes: 0, bytes: 0, end, dropped_bytes: 0, is_end_damaged: false }
     }
 }
 

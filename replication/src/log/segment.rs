@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::error::io_err;
 use super::record::{self, LENGTH_BYTES, Record};
-use super::{Change, LogError, Position, SEGMENT_BYTES_MAX};
+use super::{Change, LogError, Position, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::chunk::is_zero;
 use crate::manifest::CkptId;
 use crate::vfs::{Vfs, VfsFile};
@@ -193,6 +193,24 @@ impl Segment {
         Ok(Scanned { offset: at.offset, next: None })
     }
 
+    /// Whether a power cut can explain the unreadable record at `offset`: one of its sectors was never written. Such a
+    /// sector is behind the end of the file, or has zeros from the start of the record on.
+    pub(super) fn is_torn_at(&self, offset: u64) -> Result<bool, LogError> {
+        let left = self.len_bytes.saturating_sub(offset);
+        let mut bytes = vec![0; left.min((RECORD_BYTES_MAX + SECTOR_BYTES) as u64) as usize];
+        self.file.read_at(offset, &mut bytes).map_err(io_err("read", self.id))?;
+
+        let length = record::length(&bytes).unwrap_or(LENGTH_BYTES);
+        if length > bytes.len() {
+            return Ok(true);
+        }
+
+        let in_first_sector = SECTOR_BYTES - offset as usize % SECTOR_BYTES;
+        let (first, rest) = bytes.split_at(in_first_sector.min(bytes.len()));
+        let further_sectors = length.saturating_sub(first.len()).div_ceil(SECTOR_BYTES);
+        Ok(is_zero(first) || rest.chunks(SECTOR_BYTES).take(further_sectors).any(is_zero))
+    }
+
     /// The distance from `offset` to the end of the last byte that is not zero.
     pub(super) fn stray_bytes(&self, offset: u64) -> Result<u64, LogError> {
         // Search from the end, past the zeros that the inbox has written ahead.
@@ -214,3 +232,5 @@ impl Segment {
 
 /// The size of one read.
 const BUFFER_BYTES: usize = 256 << 10;
+/// The smallest unit that a disk writes completely or not at all.
+const SECTOR_BYTES: usize = 512;

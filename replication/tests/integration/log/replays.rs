@@ -80,8 +80,41 @@ fn a_corrupt_record_ends_the_replay_and_is_reported() {
     segment.write_all_at(b"?", intact.offset + 6).unwrap();
     let done = replay(&scratch.join("log"), ckpt(1), &scratch.join("root"), OPTIONS).unwrap();
     assert_eq!((done.changes, done.end), (1, intact));
-    assert!(done.dropped_bytes > 0);
+    assert!(done.dropped_bytes > 0 && done.is_end_damaged);
     assert_eq!(fs::read(scratch.join("root/db")).unwrap(), b"");
+}
+
+#[test]
+fn a_record_that_a_power_cut_has_torn_is_no_damage() {
+    // The lengths of the first write put the length of the second one at each place of a sector.
+    for first in 400..520 {
+        let (scratch, bytes) = (MemoryDir::new(), [7; 1500]);
+        let changes = [write("db", 0, &bytes[..first]), write("db", 0, &bytes)];
+        let run = |changes| {
+            fs::create_dir_all(scratch.join("root")).unwrap();
+            fs::write(scratch.join("root/db"), "").unwrap();
+            run(&scratch, changes).unwrap().end.offset as usize
+        };
+        let (start, end) = (run(&changes[..1]), run(&changes));
+        let whole = fs::read(scratch.join("log/1.1")).unwrap();
+        let is_damaged = |segment: &[u8]| {
+            fs::write(scratch.join("log/1.1"), segment).unwrap();
+            let done = replay(&scratch.join("log"), ckpt(1), &scratch.join("root"), OPTIONS);
+            done.unwrap().is_end_damaged
+        };
+
+        for sector in (start / 512 * 512..end).step_by(512) {
+            let mut torn = whole.clone();
+            torn[sector.max(start)..end.min(sector + 512)].fill(0);
+            assert!(!is_damaged(&torn), "sector {sector} of the record at {start}");
+            assert!(!is_damaged(&whole[..sector.max(start + 1)]), "the file ends at {sector}");
+        }
+
+        let mut flipped = whole.clone();
+        flipped[end - 100] ^= 1;
+        flipped.resize(end + 4096, 0);
+        assert!(is_damaged(&flipped), "the record at {start}");
+    }
 }
 
 #[test]

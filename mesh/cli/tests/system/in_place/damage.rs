@@ -172,7 +172,7 @@ fn damage_in_a_received_log_that_only_the_takeover_finds_is_reported() {
 
 #[test]
 fn such_damage_is_reported_also_if_a_power_cut_has_cost_the_confirmed_position() {
-    take_over_with_damaged_log("ended with unreadable bytes", |segment, offset| {
+    take_over_with_damaged_log("had a damaged record", |segment, offset| {
         flip_bit(segment, offset);
         fs::remove_file(segment.parent().unwrap().with_file_name("confirmed")).unwrap();
     });
