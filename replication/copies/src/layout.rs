@@ -22,6 +22,9 @@ pub(crate) const INDEX: &str = "index";
 pub(crate) const LIMBO: &str = "limbo";
 /// The folder of the volume, while it is private.
 pub const FOLDER: &str = "folder";
+/// Hard links to the files of a removed service. They become the folder only in a store that is set aside too, because a
+/// fold would write through them.
+pub(crate) const LINKED: &str = "linked";
 /// A file server guards the kept states if this folder exists.
 pub(crate) const GUARD: &str = "guard";
 /// The store of manifests, once a root was kept.

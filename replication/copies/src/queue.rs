@@ -71,6 +71,11 @@ impl StoreWorkers {
             let name = entry.map_err(failed(&root))?.file_name();
             let Some(instance) = name.to_str().and_then(instance_of) else { continue };
             let mut worker = store_workers.worker(&instance);
+            match worker.resume_removal() {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) => tracing::error!(%instance, %error, "its removal cannot be finished"),
+            }
             match worker.storage.stored_states() {
                 Ok(states) if states.is_empty() => {}
                 Ok(states) => drop(held.insert(instance.clone(), states.into_iter().collect())),

@@ -21,7 +21,7 @@ use crate::error::{FolderError, StorageError};
 use crate::folder::{links, restore_options};
 use crate::in_place::InPlace;
 use crate::layout::{
-    CHECKED, FOLDER, GUARD, INDEX, LIMBO, LIVE, LogFolder, VOLUME, home, remove_checked,
+    CHECKED, FOLDER, GUARD, INDEX, LIMBO, LINKED, LIVE, LogFolder, VOLUME, home, remove_checked,
 };
 use crate::site::{live_name, unless_missing};
 
@@ -357,7 +357,11 @@ pub fn open_offline(store: &Path, service: &Path) -> Result<Option<Offline>, Err
     if unless_missing(fs::read_dir(&index))?.is_none_or(|mut names| names.next().is_none()) {
         return Ok(None);
     }
-    Offline::open(&index, &limbo, &guard, find_folder(store, service)?).map(Some)
+
+    // A power cut can end a removal before the links have got the name of the folder.
+    let linked = || Folder::open(home(store).join(LINKED)).ok();
+    let folder = find_folder(store, service)?.or_else(linked);
+    Offline::open(&index, &limbo, &guard, folder).map(Some)
 }
 
 /// None if the live folder is missing, or on another disk by now.

@@ -4,12 +4,15 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 
 use hedgerow_replication::log::{Change, Writer};
 use hedgerow_volume::scan::Scan;
+use hedgerow_volume::state::View as _;
+use hedgerow_volume::volume::Slot;
 
 use super::*;
-use crate::aside::{Entry, entries};
+use crate::aside::{Entry, Why, entries};
 use crate::damage::Replay;
 use crate::folder::links;
 use crate::kept::undo_list::DAY_S;
+use crate::offline::open_volume;
 use crate::queue::{Queue, StoreWorkers};
 use crate::state::ckpt;
 use crate::superseded::Superseded;
@@ -226,6 +229,60 @@ async fn a_removal_copies_nothing() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn the_next_agent_finishes_an_interrupted_removal_and_its_states_stay_readable() {
+    for (has_run, keeps_store) in [(true, true), (false, true), (true, false)] {
+        let board = if has_run { Board::after_run(SMALL).await } else { Board::new(SMALL).await };
+        let folder = if has_run { board.home.state() } else { private(&board.home) };
+        let home = interrupt_removal(board, has_run, keeps_store, Some(folder)).await;
+
+        let (_stores, held) = StoreWorkers::open(&home.0).unwrap();
+        assert!(held.is_empty() && !home.0.join("copies/shop.0").exists());
+        let entries = entries(&home.0);
+        assert_eq!(entries.len(), usize::from(keeps_store));
+        for store in entries.iter().map(|entry| entry.path().join("shop.0")) {
+            assert_eq!(bytes_of_photo(&store, &home), [7; 16 << 10]);
+            // A second power cut came before the last rename.
+            fs::rename(store.join(".in-place/folder"), store.join(".in-place/linked")).unwrap();
+            assert_eq!(bytes_of_photo(&store, &home), [7; 16 << 10]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_removal_that_was_interrupted_before_its_first_rename_leaves_the_store() {
+    let home = interrupt_removal(Board::after_run(SMALL).await, true, false, None).await;
+    let (_stores, held) = StoreWorkers::open(&home.0).unwrap();
+    assert_eq!((held.len(), orders(&home.state())), (1, "new".to_owned()));
+}
+
+/// Ends the agent in a removal, after it has moved the folder `moved` away.
+async fn interrupt_removal(
+    board: Board,
+    is_live: bool,
+    keeps_store: bool,
+    moved: Option<PathBuf>,
+) -> Home {
+    let Board { queue, _workers, home, .. } = board;
+    let (away, store) = (home.0.join("away"), keeps_store.then(|| Why::new("states", "wanted")));
+    let interrupted = queue.run(move |worker| {
+        worker.retire_volume(is_live.then_some("state"), store, |_| {
+            moved.into_iter().for_each(|folder| fs::rename(folder, &away).unwrap());
+            panic!("a planned power cut")
+        })
+    });
+    assert!(interrupted.await.is_err());
+    home
+}
+
+/// The first chunk of the photo in the state 3.1, as `export` reads it.
+fn bytes_of_photo(store: &Path, home: &Home) -> Vec<u8> {
+    let mut volume = open_volume(store, &home.0.join("no-service")).unwrap().unwrap();
+    let state = volume.kept()[&ckpt(id(3, 1))].clone();
+    let number = state.resolve(b"all/photo").unwrap().unwrap();
+    volume.read(&state, Slot::new(number, 0)).unwrap()
 }
 
 #[tokio::test]

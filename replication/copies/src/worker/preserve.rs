@@ -11,6 +11,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod removal;
 mod volume;
 
 use std::io::{self, ErrorKind};

@@ -46,6 +46,18 @@ pub(super) fn check(site: &Site, writers: &Writers, model: &mut [Expected]) {
     }
 }
 
+/// Commands and power cuts damage nothing. So until a sequence has damaged a card, no board may report damage.
+pub(super) fn check_no_damage(site: &Site) {
+    for board in (0..site.boards()).filter(|it| !site.off.contains(it)) {
+        let problems = site.status(board)["problems"].to_string();
+        assert!(!problems.contains("data-damaged"), "pi-{board} reports damage: {problems}");
+
+        let log = site.log(board);
+        let loss = log.lines().find(|line| line.contains("states here cannot be read"));
+        assert!(loss.is_none(), "pi-{board} has lost states: {loss:?}");
+    }
+}
+
 /// The first complete answer counts: a service may never show older data.
 fn read_live(site: &Site, writers: &Writers, service: usize) -> String {
     until_some_within(&format!("{} answers", SERVICES[service]), TIMEOUT, || {

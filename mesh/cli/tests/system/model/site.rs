@@ -139,6 +139,11 @@ impl Site {
         assert!(self.mesh.lan.plug(board, true));
     }
 
+    /// What a board has logged since its last boot.
+    pub(super) fn log(&self, board: usize) -> String {
+        self.mesh.boards[board].log()
+    }
+
     pub(super) fn print_logs(&self) {
         for (index, board) in self.mesh.boards.iter().enumerate() {
             println!("--- log of pi-{index}\n{}{}", self.earlier_logs[index], board.log());

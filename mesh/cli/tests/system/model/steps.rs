@@ -22,12 +22,15 @@ pub(super) struct Run {
     service: usize,
     /// False after a power cut that the mesh did not promise to survive.
     must_serve: bool,
+    /// Whether a sequence has damaged a card.
+    has_damage: bool,
 }
 
 impl Run {
     pub(super) fn new(boards: usize, cards: Cards, seed: u64) -> Option<Self> {
         let (site, rng) = (Site::new(boards, cards)?, Rng::new(!seed));
-        Some(Self { site, steps: 0, model: Default::default(), rng, service: 0, must_serve: true })
+        let model = Default::default();
+        Some(Self { site, steps: 0, model, rng, service: 0, must_serve: true, has_damage: false })
     }
 
     /// Runs at least this number of steps. With None, goes through the deck once.
@@ -89,6 +92,7 @@ impl Run {
         self.site.set("OTHER", other);
         self.site.set("HERE", &here);
         self.site.set("BOARD", &board);
+        self.has_damage |= sequence.has_label("damage");
         for line in &sequence.lines {
             let script = self.rng.pick(&line.scripts);
             match line.verb {
@@ -140,6 +144,9 @@ impl Run {
         }
         if self.must_serve {
             oracle::check(&self.site, writers, &mut self.model);
+        }
+        if !self.has_damage {
+            oracle::check_no_damage(&self.site);
         }
     }
 

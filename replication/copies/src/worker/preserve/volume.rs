@@ -6,24 +6,21 @@
 //! | the data is small | a copy | keep the folder |
 //! | another state in place follows | a copy, see [`StoreWorker::select`] | keep the folder |
 //! | anything else follows | the folder | get a copy if that fits |
-//! | the service was removed | the folder | get hard links if they are wanted |
+//! | the service was [removed](super::removal) | the folder | get hard links if they are wanted |
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::tree::Root;
 
-use super::{move_aside, of_copy, set_aside_unless_older, why_last_copy};
-use crate::aside::{Aside, Entry, Why, link_tree, take_folder};
-use crate::damage::Replay;
+use super::{move_aside, set_aside_unless_older};
+use crate::aside::{Aside, Entry, Why};
 use crate::disk::{RESERVE_BYTES, lacks_space};
-use crate::error::{FolderError, StorageError, failed};
+use crate::error::{FolderError, StorageError};
 use crate::folder::identity::is_empty;
 use crate::folder::{EpochMarker, links};
 use crate::in_place::place::copy::Selection;
-use crate::layout::{FOLDER, home};
 use crate::progress::Phase;
 use crate::state::{State, ckpt, to_checkpoint_id};
 use crate::superseded::Superseded;
@@ -32,9 +29,6 @@ use crate::worker::StoreWorker;
 
 /// A larger copy would keep a service down for too long.
 const QUICK_COPY_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 1 << 30 };
-/// Hard links to files that are set aside. They become the folder only in a store that is set aside too, because a fold
-/// would write through them.
-const LINKED: &str = "linked";
 
 impl StoreWorker {
     /// Whether the folder may be folded to a state of another board. A state folder must be unused, and older.
@@ -260,73 +254,6 @@ impl StoreWorker {
         self.site.is_live_in(&mark.state)
             && (links::is_served(&self.site.service)
                 || !is_empty(&self.site.service.join(&mark.state)))
-    }
-
-    /// Sets the live folder of a removed service aside. Its store goes at the same time.
-    pub(super) fn retire_live(&mut self, state: &str, why: Why) -> Result<bool, FolderError> {
-        let service = self.site.service.clone();
-        let mut unsaved_copy = None;
-        let keeps_store =
-            self.unpack_last_copies(&mut unsaved_copy).is_err() || self.has_older_states();
-        if keeps_store && let Err(error) = self.storage.in_place().catch_up() {
-            tracing::warn!(instance = %self.site.instance, %error, "its older states may be incomplete");
-        }
-
-        let store = keeps_store.then(|| self.why_store(unsaved_copy));
-        self.retire_volume(&service.join(state), store, |worker| {
-            move_aside(worker, &service, state, why).map(drop)
-        })?;
-        Ok(true)
-    }
-
-    /// Sets the private folder of a removed service aside, as the state `id` with the log after it. Its store goes at
-    /// the same time.
-    pub(super) fn retire_private(
-        &mut self,
-        id: CheckpointId,
-        root: &Root,
-    ) -> Result<(), FolderError> {
-        self.storage.fold_to((id, root), Replay::ForCopy)?;
-        let keeps_store = self.unpack_full_state().is_err() || self.has_older_states();
-        let store = keeps_store.then(|| self.why_store(None));
-
-        let aside = Aside::of(&self.site.service);
-        let folder = home(self.site.folder()).join(FOLDER);
-        self.retire_volume(&folder, store, |_| {
-            if is_empty(&folder) {
-                return Ok(());
-            }
-            take_folder(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder))
-        })
-    }
-
-    /// `take` moves the folder away. The store is set aside for the reason `store`, and deleted without one.
-    fn retire_volume(
-        &mut self,
-        folder: &Path,
-        store: Option<Why>,
-        take: impl FnOnce(&mut Self) -> Result<(), FolderError>,
-    ) -> Result<(), FolderError> {
-        let _meter = self.site.meter(Phase::SetAside);
-        let path = home(self.site.folder());
-        let home = Folder::open(&path).map_err(failed(&path))?;
-        // The kept states need the files that `take` moves away, so the store gets hard links to them.
-        if store.is_some() {
-            let linked = Folder::open(folder).and_then(|from| link_tree(&from, &home, LINKED));
-            linked.map_err(failed(folder))?;
-        }
-
-        self.storage.in_place().close_volume();
-        take(self)?;
-
-        if let Some(mut why) = store {
-            why.about += ". They share files with the entry of its last data, so change only copies of those";
-            self.move_store_aside(why)?;
-            home.rename(LINKED, &home, FOLDER).and_then(|()| home.sync()).map_err(failed(&path))?;
-        }
-
-        self.must_stay = false;
-        Ok(self.keep(&[])?)
     }
 }
 
