@@ -2,6 +2,8 @@
 //!
 //! After a crash, PostgreSQL syncs a thousand files that it has not changed. The server cannot know whether an earlier
 //! process has left them unsynced. So after some such fsyncs, it syncs the whole file system once.
+//!
+//! A process below the mount can change a file, too. Only the change time (`ctime`) shows that.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,6 +12,7 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::lock;
 use crate::server::Server;
+use crate::tree::Status;
 
 /// A number that grows with each change.
 pub(crate) type Version = u64;
@@ -21,6 +24,8 @@ pub(crate) struct Clean {
     others_changed: Version,
     /// A `syncfs` has covered all changes up to this one.
     all_synced: Version,
+    /// The file system's time before that `syncfs`.
+    all_synced_ns: i64,
     /// The fsyncs of nodes whose changes are unknown.
     unknown_fsyncs: u32,
 }
@@ -30,12 +35,15 @@ struct Node {
     changed: Version,
     data_synced: Version,
     synced: Version,
+    /// The change time before the last of these syncs.
+    ctime_ns: i64,
 }
 
 impl Default for Clean {
     fn default() -> Self {
         // The first change stands for all that came before this server.
-        Self { now: 1, nodes: HashMap::new(), others_changed: 1, all_synced: 0, unknown_fsyncs: 0 }
+        let (nodes, all_synced, all_synced_ns, unknown_fsyncs) = Default::default();
+        Self { now: 1, others_changed: 1, nodes, all_synced, all_synced_ns, unknown_fsyncs }
     }
 }
 
@@ -51,12 +59,13 @@ impl Clean {
         self.node(id).changed = self.now;
     }
 
-    pub(crate) fn is_clean(&self, id: u64, only_data: bool) -> bool {
+    pub(crate) fn is_clean(&self, id: u64, only_data: bool, ctime_ns: i64) -> bool {
         let unknown = Node { changed: self.others_changed, ..Node::default() };
         let node = self.nodes.get(&id).unwrap_or(&unknown);
 
         let synced = if only_data { node.data_synced } else { node.synced };
-        synced.max(self.all_synced) >= node.changed
+        let is_synced_alone = synced >= node.changed && ctime_ns == node.ctime_ns;
+        is_synced_alone || (self.all_synced >= node.changed && ctime_ns < self.all_synced_ns)
     }
 
     /// Counts an fsync that needs a flush. Returns whether a `syncfs` would save many further ones.
@@ -66,16 +75,21 @@ impl Clean {
         is_unknown && self.unknown_fsyncs == UNKNOWN_FSYNCS_MAX
     }
 
-    pub(crate) fn on_synced(&mut self, id: u64, only_data: bool, covered: Version) {
+    pub(crate) fn on_synced(&mut self, id: u64, only_data: bool, covered: Version, ctime_ns: i64) {
         let node = self.node(id);
+        if std::mem::replace(&mut node.ctime_ns, ctime_ns) != ctime_ns {
+            // An earlier sync was for other content.
+            (node.data_synced, node.synced) = (0, 0);
+        }
+
         node.data_synced = node.data_synced.max(covered);
         if !only_data {
             node.synced = node.synced.max(covered);
         }
     }
 
-    fn on_syncfs(&mut self, covered: Version) {
-        self.all_synced = self.all_synced.max(covered);
+    fn on_syncfs(&mut self, covered: Version, began_ns: i64) {
+        (self.all_synced, self.all_synced_ns) = (covered, began_ns);
     }
 
     fn node(&mut self, id: u64) -> &mut Node {
@@ -94,16 +108,17 @@ pub(crate) fn sync_file_system(server: &Server) -> io::Result<()> {
     if !COMPLETE_SYNCFS.contains(&(rustix::fs::fstatfs(&root)?.f_type as u32)) {
         return Err(io::ErrorKind::Unsupported.into());
     }
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let probe = rustix::fs::openat(&root, c".", flags, Mode::empty())?;
+    let began_ns = Status::of(&probe)?.ctime_ns();
     rustix::fs::syncfs(&root)?;
 
     // `syncfs` also succeeds on a file system that has failed, and XFS may leave the data in the cache of the disk. The
     // fsync of a new file proves that the file system works, and flushes that cache.
-    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let probe = rustix::fs::openat(&root, c".", flags, Mode::empty())?;
     rustix::io::write(&probe, b"1")?;
     rustix::fs::fsync(&probe)?;
 
-    lock(&server.writeback.clean).on_syncfs(covered);
+    lock(&server.writeback.clean).on_syncfs(covered, began_ns);
     Ok(())
 }
 
@@ -123,19 +138,29 @@ mod tests {
         let mut clean = Clean::default();
         let began = clean.version();
         clean.on_change(2);
-        clean.on_synced(2, false, began);
-        clean.on_syncfs(began);
-        assert!(!clean.is_clean(2, true) && clean.is_clean(3, false));
+        clean.on_synced(2, false, began, 5);
+        clean.on_syncfs(began, 9);
+        assert!(!clean.is_clean(2, true, 5) && clean.is_clean(3, false, 5));
 
-        clean.on_synced(2, true, clean.version());
-        assert!(clean.is_clean(2, true) && !clean.is_clean(2, false));
+        clean.on_synced(2, true, clean.version(), 5);
+        assert!(clean.is_clean(2, true, 5) && !clean.is_clean(2, false, 5));
+    }
+
+    #[test]
+    fn a_change_below_the_mount_is_not_clean() {
+        let mut clean = Clean::default();
+        clean.on_synced(2, false, clean.version(), 5);
+        assert!(clean.is_clean(2, false, 5) && !clean.is_clean(2, false, 6));
+
+        clean.on_syncfs(clean.version(), 9);
+        assert!(clean.is_clean(3, false, 8) && !clean.is_clean(3, false, 9));
     }
 
     #[test]
     fn a_forgotten_change_is_not_clean() {
         let mut clean = Clean::default();
-        clean.on_syncfs(clean.version());
+        clean.on_syncfs(clean.version(), 9);
         (0..=NODES_MAX as u64).for_each(|id| clean.on_change(id));
-        assert!(!clean.is_clean(2, true) && !clean.is_clean(NODES_MAX as u64, true));
+        assert!(!clean.is_clean(2, true, 5) && !clean.is_clean(NODES_MAX as u64, true, 5));
     }
 }

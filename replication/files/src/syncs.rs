@@ -18,6 +18,7 @@ use crate::fuse::errno;
 use crate::journal::Tickets;
 use crate::lock;
 use crate::server::Server;
+use crate::tree::Status;
 use crate::writeback::errno_of;
 
 /// The pending fsyncs, and the writes that wait like them. Both lists are bounded, because the kernel sends one such
@@ -100,8 +101,9 @@ fn sync_and_reply(server: &Arc<Server>, Fsync { id, file, only_data, ticket, rep
 
 /// Makes a node durable on this board. A [clean](crate::clean) one needs no flush.
 fn sync_locally(server: &Arc<Server>, id: u64, file: &OwnedFd, only_data: bool) -> Result<()> {
+    let ctime_ns = Status::of(file)?.ctime_ns();
     let mut clean = lock(&server.writeback.clean);
-    if clean.is_clean(id, only_data) {
+    if clean.is_clean(id, only_data, ctime_ns) {
         drop(clean);
         // A `syncfs` may have succeeded after an earlier write of this file had failed.
         return finish_writeback(file.as_fd()).map_err(errno_of);
@@ -117,7 +119,7 @@ fn sync_locally(server: &Arc<Server>, id: u64, file: &OwnedFd, only_data: bool) 
 
     let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
     sync(file)?;
-    lock(&server.writeback.clean).on_synced(id, only_data, covered);
+    lock(&server.writeback.clean).on_synced(id, only_data, covered, ctime_ns);
     Ok(())
 }
 

@@ -51,7 +51,7 @@ impl From<Stat> for Status {
 }
 
 impl Status {
-    pub(super) fn of(fd: &OwnedFd) -> Result<Status> {
+    pub(crate) fn of(fd: &OwnedFd) -> Result<Status> {
         rustix::fs::fstat(fd).map(Status::from)
     }
 
@@ -63,7 +63,7 @@ impl Status {
         self.mtime.0.saturating_mul(1_000_000_000).saturating_add(self.mtime.1.into())
     }
 
-    pub(super) fn ctime_ns(&self) -> i64 {
+    pub(crate) fn ctime_ns(&self) -> i64 {
         self.ctime.0.saturating_mul(1_000_000_000).saturating_add(self.ctime.1.into())
     }
 

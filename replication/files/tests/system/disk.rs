@@ -87,6 +87,14 @@ fn only_the_fsync_of_a_changed_file_flushes_the_disk() {
         assert!(flushes_for_fsync(name) > 0, "{name}");
         assert_eq!(flushes_for_fsync(name), 0, "{name}");
     }
+
+    // One file was synced alone, and the other one with all others.
+    for name in ["1", "199"] {
+        // The clock of the file system must have advanced.
+        thread::sleep(Duration::from_millis(20));
+        fs::write(below.proc_path().join(name), "edited below the mount").unwrap();
+        assert!(flushes_for_fsync(name) > 0, "{name}");
+    }
 }
 
 /// How often the disk below the state folder has flushed its cache.
