@@ -167,8 +167,8 @@ impl Deltas {
 
     /// The commits and the scattered pages of a database get no search.
     fn known(&self, run: &Run<'_>, base: CkptId) -> Previous {
-        // A database writes the last page of its log again with each commit.
         let is_start = run.start < CHUNK;
+        // A database writes the last page of its log again with each commit.
         let is_same_version =
             |known: &&Known| known.inode == run.inode && known.written_to <= run.start + CHUNK;
         let known = self.known.iter().find(is_same_version).filter(|_| !is_start);
