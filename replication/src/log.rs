@@ -19,6 +19,8 @@
 mod change;
 mod error;
 mod inbox;
+#[doc(hidden)]
+pub mod memory;
 mod record;
 mod replay;
 mod segment;
@@ -35,7 +37,7 @@ pub use self::inbox::Inbox;
 #[doc(hidden)]
 pub use self::inbox::check_slice;
 #[doc(hidden)]
-pub use self::record::changes_in;
+pub use self::record::{are_whole, changes_in};
 pub use self::replay::{Replayed, for_each_change, for_each_change_on, replay, replay_from};
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Ranges;

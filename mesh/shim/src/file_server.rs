@@ -7,11 +7,11 @@
 //! A process that waits for the server cannot be killed. So the shim can abort the mount, through a file that it opens
 //! beforehand.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,6 +28,8 @@ use super::instance::{Extras, Files};
 pub const SOCKET: &str = "files.sock";
 /// The folder of the segments, in the same folder.
 pub const SEGMENTS: &str = "segments";
+/// The name of the folder with the newest records, in the folder of the instance.
+const LOG_MEMORY: &str = "log-memory";
 /// How long the server may take to mount.
 const MOUNT_WAIT: Duration = Duration::from_secs(8);
 
@@ -96,13 +98,25 @@ fn serve_main(dir: &Path) -> ExitCode {
     let extras = Files::new(dir).and_then(|files| Extras::load(&files)).map_err(io::Error::other);
     let prepared = extras.and_then(|extras| {
         let log = extras.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;
-        DirBuilder::new().recursive(true).mode(0o700).create(&log.folder)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(log.folder.join(SEGMENTS))?;
+        // Without the link, the log is on the disk.
+        let _ = link_memory(dir, &log.folder.join(SEGMENTS));
         Ok(log)
     });
     prepared.map_or_else(failed, |WriteLog { state, folder, waits, every_ms }| {
         let (log, socket) = (folder.join(SEGMENTS), folder.join(SOCKET));
         hedgerow_files::serve(&hedgerow_files::Settings { state, log, socket, waits, every_ms })
     })
+}
+
+/// Gives the log an empty folder for its newest records, in the folder of the instance. That is on tmpfs, if possible.
+fn link_memory(dir: &Path, segments: &Path) -> io::Result<()> {
+    let (folder, link) = (dir.join(LOG_MEMORY), segments.join(hedgerow_files::LOG_MEMORY_LINK));
+    let _ = fs::remove_file(&link);
+    let _ = fs::remove_dir_all(&folder);
+
+    DirBuilder::new().mode(0o700).create(&folder)?;
+    symlink(folder, link)
 }
 
 fn failed(error: io::Error) -> ExitCode {

@@ -2,13 +2,14 @@
 //! targets, and how it is replayed.
 //!
 //! One batch at a time is in transit to a target, with all that the service has written. The batch crosses the network
-//! and waits for the disk there. Then its receipt crosses the network back. A batch without records only asks for a
-//! receipt. Occasionally the log breaks (gets a gap), as it does on a full disk, or bulk data bypasses it.
+//! and waits for the disk there, unless no fsync needs that. Then its receipt crosses the network back. A batch without
+//! records only asks for a receipt. Occasionally the log breaks (gets a gap), as it does on a full disk, or bulk data bypasses it.
 
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{FsyncNeed, Input};
 use hedgerow_core::interface::lineage::{LineageReport, Position};
+use hedgerow_core::policy::ledger::Ledger;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Fsync;
 use hedgerow_core::state::table::CheckpointId;
@@ -34,6 +35,8 @@ pub(super) struct LogBatch {
     epoch: Epoch,
     run: u32,
     records: Option<Records>,
+    /// Whether the target may delay its sync.
+    may_delay_sync: bool,
     stage: Stage,
 }
 
@@ -42,6 +45,8 @@ enum Stage {
     Arrives,
     /// The disk has synced the batch, which the inbox has appended to the log after this state.
     Synced(CheckpointId),
+    /// The answer to a batch that was not synced is back: the end of the inbox.
+    Written(Position),
     /// The answer is back: a receipt, or a refusal.
     Answered(Option<Position>),
 }
@@ -237,20 +242,22 @@ impl World {
         for target in targets {
             let receipt = ledger.receipts.get(&target).copied();
             if receipt != Some(end) && busy.insert(target) {
-                let lacks = receipt.filter(|it| *it < sendable);
+                let lacks = ledger.written_by(&target).filter(|it| *it < sendable);
                 let records = lacks.and_then(|from| server.read(from, sendable));
                 ledger.set_stuck(target, lacks.filter(|_| records.is_none()));
-                due.push((target, records));
+                let may_delay_sync = records.is_some() && receipt >= ledger.covered_by_fsyncs();
+                due.push((target, records, may_delay_sync));
             }
         }
         if !due.is_empty() {
             self.record_written(board, instance, end);
         }
-        for (target, records) in due {
+        for (target, records, may_delay_sync) in due {
             let Some(peer) = self.directory.get(&target).copied() else { continue };
             let to = (peer, self.board(peer).process);
             let (instance, stage) = (instance.clone(), Stage::Arrives);
-            let batch = LogBatch { from, to, target, instance, epoch, run, records, stage };
+            let batch =
+                LogBatch { from, to, target, instance, epoch, run, records, may_delay_sync, stage };
             let takes = self.transit(board, peer);
             self.later(self.now + takes, Task::LogBatch(Box::new(batch)));
         }
@@ -266,7 +273,7 @@ impl World {
                     || is_off
             }
             Stage::Synced(_) => self.net.paused[usize::from(peer)] || self.disk_stalls(peer),
-            Stage::Answered(_) => {
+            Stage::Written(_) | Stage::Answered(_) => {
                 self.net.is_copy_blocked(peer, board) || self.net.paused[usize::from(board)]
             }
         };
@@ -276,12 +283,16 @@ impl World {
         let (stage, takes) = match batch.stage {
             _ if waits => return,
             Stage::Arrives => match self.append_batch(&batch) {
-                Some(held) => (Stage::Synced(held), self.fsync_of_state(peer)),
+                Some(held) => match self.delay_sync(&batch) {
+                    Some(end) => (Stage::Written(end), self.transit(peer, board)),
+                    None => (Stage::Synced(held), self.fsync_of_state(peer)),
+                },
                 None => (Stage::Answered(None), self.transit(peer, board)),
             },
             Stage::Synced(held) => {
                 (Stage::Answered(self.sync_batch(&batch, held)), self.transit(peer, board))
             }
+            Stage::Written(end) => return self.batch_written(&batch, end),
             Stage::Answered(receipt) => return self.batch_answered(&batch, receipt),
         };
         self.later(self.now + takes, Task::LogBatch(Box::new(LogBatch { stage, ..batch })));
@@ -303,6 +314,14 @@ impl World {
         Some(held)
     }
 
+    /// The end of the inbox, if the target leaves the batch without a sync.
+    fn delay_sync(&mut self, batch: &LogBatch) -> Option<Position> {
+        let (peer, records) = (batch.to.0, batch.records.as_ref()?);
+        let may_delay = batch.may_delay_sync && !self.disk_stalls(peer);
+        let replica = self.board(peer).host.replicas.of(&batch.instance);
+        may_delay.then(|| replica.delay_sync(records))?
+    }
+
     /// Makes the inbox durable, and returns the receipt.
     fn sync_batch(&mut self, batch: &LogBatch, held: CheckpointId) -> Option<Position> {
         let ((peer, process), instance) = (batch.to, &batch.instance);
@@ -319,19 +338,37 @@ impl World {
         Some(synced)
     }
 
-    fn batch_answered(&mut self, batch: &LogBatch, receipt: Option<Position>) {
-        let ((board, process), instance) = (batch.from, &batch.instance);
-        if !self.is_same_agent(board, process) {
-            return;
-        }
+    /// Ends the transit of a batch. Returns the ledger that waits for its answer, and the time of its board.
+    fn end_transit(&mut self, batch: &LogBatch) -> Option<(&mut Ledger, Time)> {
+        let (board, process) = batch.from;
+        self.is_same_agent(board, process).then_some(())?;
+
         let state = &mut self.boards[usize::from(board)];
-        let sender = state.host.senders.get_mut(instance).filter(|it| it.epoch == batch.epoch);
-        let Some(Sender { ledger, busy, .. }) = sender else { return };
-        if !busy.remove(&batch.target) {
-            return;
+        let sender = state.host.senders.get_mut(&batch.instance)?;
+        let is_awaited = sender.epoch == batch.epoch && sender.busy.remove(&batch.target);
+        is_awaited.then_some((&mut sender.ledger, state.clock.local(self.now)))
+    }
+
+    fn batch_written(&mut self, batch: &LogBatch, end: Position) {
+        let (board, instance) = (batch.from.0, &batch.instance);
+        let Some((ledger, now)) = self.end_transit(batch) else { return };
+        ledger.on_written(batch.target, end, now);
+
+        self.answer_fsyncs(board, instance);
+        if self.server(board, instance).is_some_and(|log| log.waiting() > 0) {
+            self.push_log(board, instance);
         }
+    }
+
+    fn batch_answered(&mut self, batch: &LogBatch, receipt: Option<Position>) {
+        let (board, instance) = (batch.from.0, &batch.instance);
+        let Some((ledger, now)) = self.end_transit(batch) else { return };
         let has_advanced = receipt.as_ref() > ledger.receipts.get(&batch.target);
-        ledger.on_receipt(batch.target, receipt, state.clock.local(self.now));
+        if receipt < ledger.written_by(&batch.target) {
+            // The target has lost its unsynced records, and so its session.
+            ledger.on_receipt(batch.target, None, now);
+        }
+        ledger.on_receipt(batch.target, receipt, now);
         if let Some(at) = receipt {
             let confirmed = LineageReport::Confirmed(instance.clone(), batch.target, at);
             self.report_lineage(board, confirmed);

@@ -108,6 +108,12 @@ impl Replica {
         }
     }
 
+    /// The end of the inbox, if these records were appended and may stay without a sync. A new segment is synced at once.
+    pub(crate) fn delay_sync(&self, records: &Records) -> Option<Position> {
+        let end = self.session.as_ref()?.0.end();
+        (end.state == records.at.state).then(|| for_node(end))
+    }
+
     /// The receipt, if the session after this state is still open.
     pub(crate) fn sync(&mut self, held: CheckpointId) -> Option<Position> {
         let (inbox, _) = self.session.as_mut().filter(|(_, it)| it.epoch == held.epoch.0)?;

@@ -13,18 +13,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use hedgerow_replication::log::{Position, Touched, memory};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store};
 use hedgerow_volume::parts::{Kept, Parts, Source, Whole};
-use hedgerow_volume::volume::Offline;
+use hedgerow_volume::volume::{Held, Offline};
 
 pub use self::space::stored_bytes;
 use self::tail::{WithTail, scratch};
 pub use crate::in_place::open::open_offline as open_volume;
 use crate::kept::undo_list::UndoList;
 pub use crate::layout::store_root as manifests_folder;
-use crate::layout::{INDEX, STATES, home};
+use crate::layout::{INDEX, LogFolder, STATES, home};
 use crate::state::ckpt;
 
 /// Why states cannot be read.
@@ -44,6 +45,7 @@ pub struct Stored {
     store: Store,
     volume: Option<Offline>,
     before_takeovers: Vec<CkptId>,
+    log_folder: LogFolder,
 }
 
 impl Stored {
@@ -59,7 +61,8 @@ impl Stored {
         };
         let left_behind = UndoList::read(store).before_takeovers;
         let before_takeovers = left_behind.iter().map(|state| ckpt(state.id)).collect();
-        Ok(Some(Self { store: manifests, volume: open_volume(store, service)?, before_takeovers }))
+        let (volume, log_folder) = (open_volume(store, service)?, LogFolder::in_store(store));
+        Ok(Some(Self { store: manifests, volume, before_takeovers, log_folder }))
     }
 
     /// The complete states in the order of their ids, and when this board stored them. A state from before a takeover has
@@ -92,7 +95,12 @@ impl Stored {
         if let Some(mut volume) = self.volume.filter(|it| it.kept().contains_key(&id)) {
             let newer = log.map(|log| -> Result<_, Box<dyn Error>> {
                 let folder = scratch()?;
-                Ok((volume.with_tail(id, log, Arc::new(OsVfs::new(folder.path())?))?, folder))
+                let root = if memory::was_used_after(log, id) {
+                    volume.with_folder(id, folder.path(), || hold(&self.log_folder, id))?
+                } else {
+                    volume.with_tail(id, log, Arc::new(OsVfs::new(folder.path())?))?
+                };
+                Ok((root, folder))
             });
             let root =
                 if let Some(Ok((root, _))) = &newer { root } else { &volume.kept()[&id] }.clone();
@@ -110,6 +118,16 @@ impl Stored {
         }
         Ok(newer.and_then(Result::err))
     }
+}
+
+/// Delays the changes of the service, if it runs, and finds those since the state `id`.
+fn hold(log: &LogFolder, id: CkptId) -> io::Result<Option<Held>> {
+    let Some(server) = log.control()? else { return Ok(None) };
+    server.flush()?;
+    let end = server.hold()?.end;
+
+    let touched = end.and_then(|end| Touched::between(&log.segments(), Position::of(id), end));
+    Ok(Some(Held { touched, release: Box::new(move || server.release()) }))
 }
 
 /// When the newest state came into the store in this folder.

@@ -85,6 +85,10 @@ impl Connection {
             }
             Request::Answer { ticket } => self.server.syncs.answer(ticket),
             Request::Tried(suspect) => self.server.repairs.on_tried(suspect),
+            Request::UseMemory(is_on) => {
+                self.server.with_tree(|tree| tree.journal.want_memory(&self.socket, is_on));
+                return Ok(());
+            }
             Request::NextChange(inode, ctime_ns, from) => {
                 // The change that has set this time may still be in progress.
                 self.server.with_tree(|_| ());

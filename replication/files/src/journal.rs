@@ -21,9 +21,14 @@ use self::pace::{DELAYED_BYTES_MIN, Pace};
 use crate::server::Server;
 use crate::wire::{self, NO_WAIT, Progress, Suspect};
 
+/// So the removal of about 50 MB leads to a state.
+const REMOVED_BYTES_PER_CHANGE: u64 = 1 << 10;
+
 pub(crate) struct Journal {
     writer: Writer,
-    may_bypass: bool,
+    is_in_place: bool,
+    /// Whether the follower has asked for the log in memory.
+    wants_memory: bool,
     appends: Appends,
     pace: Pace,
     tickets: Arc<Tickets>,
@@ -53,7 +58,8 @@ impl Journal {
     pub(crate) fn new(writer: Writer, delay: Duration) -> io::Result<Journal> {
         Ok(Journal {
             writer,
-            may_bypass: false,
+            is_in_place: false,
+            wants_memory: false,
             appends: Appends::default(),
             pace: Pace::new(Instant::now()),
             tickets: Arc::default(),
@@ -82,19 +88,35 @@ impl Journal {
         }
     }
 
+    /// Counts old bytes that the service has removed as many changes. Only a new state frees their space on both boards,
+    /// and the agent asks for one after 50,000 changes.
+    pub(crate) fn count_removed(&mut self, bytes: u64) {
+        self.changes += bytes / REMOVED_BYTES_PER_CHANGE;
+    }
+
     pub(crate) fn append(&mut self, change: &Change<'_>) {
         self.writer.append(change);
         self.count();
     }
 
-    /// Whether bulk data may bypass the log. Only states in place are cheap enough to carry it.
-    pub(crate) fn allow_bypass(&mut self, is_allowed: bool) {
-        self.may_bypass = is_allowed;
+    /// Sets whether the states are in place. Only those are cheap enough to carry bulk data that bypasses the log. And
+    /// only those can be exported from this board without the bytes of the log.
+    pub(crate) fn set_in_place(&mut self, is_in_place: bool) {
+        self.is_in_place = is_in_place;
+        self.writer.use_memory(self.wants_memory && is_in_place);
+    }
+
+    /// See [`wire::Request::UseMemory`]. Another connection than the follower has no say.
+    pub(crate) fn want_memory(&mut self, connection: &Arc<OwnedFd>, is_wanted: bool) {
+        if self.follower.as_ref().is_some_and(|follower| Arc::ptr_eq(follower, connection)) {
+            self.wants_memory = is_wanted;
+            self.writer.use_memory(is_wanted && self.is_in_place);
+        }
     }
 
     /// Call this before the records of a write that extends its file to `size`. They hold `bytes` of content.
     pub(crate) fn before_append(&mut self, bytes: u64, size: u64) {
-        let is_bulk = self.may_bypass && self.appends.add(bytes, size, Instant::now());
+        let is_bulk = self.is_in_place && self.appends.add(bytes, size, Instant::now());
         if is_bulk && !self.is_bypassed() && !self.is_broken() {
             // The follower sends the log up to the last report without the mark.
             self.publish();
@@ -176,6 +198,9 @@ impl Journal {
         {
             let _ = rustix::net::shutdown(&old, Shutdown::Both);
         }
+
+        // An agent of an older release reads only the disk.
+        self.want_memory(&follower, false);
 
         self.report_pending = true;
         self.publish();

@@ -42,6 +42,9 @@ use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use hedgerow_replication::log::memory::LINK as LOG_MEMORY_LINK;
+
 pub use self::mount::{check, is_mounted, open_abort, unmount_dead};
 pub use self::process::serve;
 

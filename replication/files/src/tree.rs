@@ -80,7 +80,7 @@ impl Tree {
         let started = Guard::start(guard.to_owned());
         let verifier = Arc::new(Verifier::start(guard));
         let guard = started.with_state_folder(backing.open_itself()?);
-        journal.allow_bypass(guard.is_on());
+        journal.set_in_place(guard.is_on());
 
         Ok(Tree {
             journal,

@@ -57,6 +57,10 @@ pub enum Request {
     IsEdited(u64, i64, i64),
     /// The repair of a chunk has ended. If the chunk is still damaged, its requests fail. Has no reply.
     Tried(Suspect),
+    /// The follower sets whether the log may keep records in [memory](hedgerow_replication::log::memory), which it will
+    /// release. That is off for each new follower. Has no reply, but an older server refuses it.
+    #[doc(hidden)]
+    UseMemory(bool),
 }
 
 /// A packet for the follower: the service waits for a chunk that does not match its hash.
@@ -110,6 +114,12 @@ impl Progress {
             }
         }
     }
+}
+
+/// Whether the packet says that the server does not know a request, or has too many connections.
+#[doc(hidden)]
+pub fn is_refusal(packet: &[u8]) -> bool {
+    matches!(serde_json::from_slice(packet), Ok(Reply::Refused { .. }))
 }
 
 /// A packet from the server.

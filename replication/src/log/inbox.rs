@@ -14,13 +14,17 @@
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::fs::{Advice, fadvise};
+
 use super::error::io_err;
 use super::record::{self, Record};
-use super::segment::{Segment, id_of, unless_missing};
+use super::segment::{Segment, id_of, limit, unless_missing};
 use super::{Change, INBOX_BYTES_MAX, LogError, Position, RECORD_BYTES_MAX};
 use crate::manifest::CkptId;
 use crate::vfs::{OsVfs, Vfs};
@@ -136,13 +140,20 @@ impl Inbox {
     /// # Errors
     /// The disk returns an error. Open the inbox again then.
     pub fn sync(&mut self) -> Result<Position, LogError> {
-        self.unless_failed(|inbox| {
-            if inbox.tail.as_ref().is_some_and(Tail::wants_zeros) {
-                let remaining_bytes = inbox.remaining_bytes();
-                inbox.tail.iter_mut().for_each(|tail| tail.preallocate(remaining_bytes));
-            }
-            inbox.tail.as_mut().map_or(Ok(()), Tail::sync)
-        })?;
+        if !self.failed && self.tail.as_ref().is_some_and(Tail::wants_zeros) {
+            let remaining_bytes = self.remaining_bytes();
+            self.tail.iter_mut().for_each(|tail| tail.preallocate(remaining_bytes));
+        }
+        self.sync_without_zeros()
+    }
+
+    /// As [`Inbox::sync`], when no fsync waits for it. Zeros ahead of such syncs would only double the writes.
+    ///
+    /// # Errors
+    /// As for [`Inbox::sync`].
+    #[doc(hidden)]
+    pub fn sync_without_zeros(&mut self) -> Result<Position, LogError> {
+        self.unless_failed(|inbox| inbox.tail.as_mut().map_or(Ok(()), Tail::sync))?;
         Ok(self.end)
     }
 
@@ -243,13 +254,24 @@ pub fn check_slice(folder: &Path, from: Position, end: Position) -> Result<Posit
 
     let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
     let segment = Segment::open(&OsVfs::at(folder), from.state)?.ok_or_else(damaged)?;
-    segment.file.evict();
 
     // The longest record fits, so only damage prevents progress.
-    let to = from.offset + RECORD_BYTES_MAX as u64;
+    let to = (from.offset + RECORD_BYTES_MAX as u64).min(limit(from.state, end));
+    reload(&folder.join(from.state.to_string()), from.offset..to);
     let found = segment.scan(from.offset, to, |_, _| Ok::<_, LogError>(()))?;
     let next = found.next.map_or(Position { offset: found.offset, ..from }, Position::of);
     if next == from { Err(damaged()) } else { Ok(next.min(end)) }
+}
+
+/// Makes the kernel read a range of a file from the disk again. The rest stays in the page cache, for a takeover.
+fn reload(path: &Path, bytes: Range<u64>) {
+    // The kernel keeps a folio that the range covers only in part.
+    let start = bytes.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX;
+    let length = NonZeroU64::new(bytes.end.next_multiple_of(FOLIO_BYTES_MAX) - start);
+    if let Ok(file) = File::open(path) {
+        let _ = fadvise(&file, start, length, Advice::DontNeed);
+        let _ = fadvise(&file, start, length, Advice::WillNeed);
+    }
 }
 
 impl Tail {
@@ -358,4 +380,6 @@ const BULK_BYTES_MIN: usize = 128 << 10;
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// A segment counts as at least this long, which limits the number of files.
 const FILE_BYTES_MIN: u64 = 256 << 10;
+/// The largest unit of the page cache, with pages of 4 KiB.
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];

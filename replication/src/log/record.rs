@@ -43,6 +43,15 @@ pub(super) fn first(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(..length(bytes)?)
 }
 
+/// Whether `bytes` are complete records, without a hole. They are not verified.
+#[doc(hidden)]
+pub fn are_whole(mut bytes: &[u8]) -> bool {
+    while let Some(encoded) = first(bytes) {
+        bytes = &bytes[encoded.len()..];
+    }
+    bytes.is_empty()
+}
+
 /// Whether an encoded record was written for the position `at`, and is undamaged.
 pub(super) fn verifies(encoded: &[u8], at: Position) -> bool {
     encoded.split_last_chunk().is_some_and(|(rest, sum)| checksum(at, rest) == *sum)

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::error::io_err;
 use super::record::{self, LENGTH_BYTES, Record};
-use super::{Change, LogError, Position, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX};
+use super::{Change, LogError, Position, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, memory};
 use crate::chunk::is_zero;
 use crate::manifest::CkptId;
 use crate::vfs::{Vfs, VfsFile};
@@ -34,9 +34,15 @@ pub fn read(
         return Ok(Some((Vec::new(), from)));
     }
 
-    let opened = unless_missing(File::open(folder.join(from.state.to_string())));
-    let Some(file) = opened.map_err(io_err("open", from.state))? else { return Ok(None) };
-    read_in(&file, from, to, bytes_max).map_err(io_err("read", from.state))
+    for path in [memory::path(folder, from.state), folder.join(from.state.to_string())] {
+        let opened = unless_missing(File::open(path)).map_err(io_err("open", from.state))?;
+        let Some(file) = opened else { continue };
+        let read = read_in(&file, from, to, bytes_max).map_err(io_err("read", from.state))?;
+        if read.is_some() {
+            return Ok(read);
+        }
+    }
+    Ok(None)
 }
 
 fn read_in(
@@ -101,9 +107,14 @@ pub fn segments(folder: &Path) -> io::Result<Vec<(CkptId, u64)>> {
 /// The disk returns an error.
 pub fn remove_before(folder: &Path, id: CkptId) -> io::Result<()> {
     for (old, _) in segments(folder)?.into_iter().take_while(|(old, _)| *old < id) {
-        unless_missing(fs::remove_file(folder.join(old.to_string())))?;
+        remove(folder, old)?;
     }
     Ok(())
+}
+
+pub(super) fn remove(folder: &Path, id: CkptId) -> io::Result<()> {
+    memory::remove(folder, id)?;
+    unless_missing(fs::remove_file(folder.join(id.to_string()))).map(drop)
 }
 
 /// The state whose segment has this name.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use super::segment::{Segment, limit};
+use super::memory::Summary;
+use super::record::Record;
+use super::segment::{Scanned, Segment, limit};
 use super::{Change, LogError, Position};
 use crate::chunk::CHUNK_BYTES;
 use crate::path::RelPath;
@@ -68,22 +70,51 @@ impl Touched {
             written: None,
             is_exact,
         };
-        let (disk, mut at) = (OsVfs::at(folder), from);
+        let mut at = from;
         while at < to {
-            let segment = Segment::open(&disk, at.state).ok()??;
-            let found = segment.scan(at.offset, limit(at.state, to), |_, change| {
-                if touched.fits() {
-                    touched.add(change);
-                }
-                Ok::<_, LogError>(())
-            });
-            let found = found.ok()?;
-            at = match found.next {
-                Some(id) => Position::of(id),
-                None => Some(Position { offset: found.offset, ..at }).filter(|end| *end == to)?,
-            };
+            at = touched.add_segment(folder, at, to)?;
         }
         (at == to && touched.fits()).then_some(touched)
+    }
+
+    /// Adds the changes from `at` on, up to `to` or the end of the segment. Returns the position after them.
+    fn add_segment(&mut self, folder: &Path, mut at: Position, to: Position) -> Option<Position> {
+        let segment = Segment::open(&OsVfs::at(folder), at.state).ok()??;
+        let (mut summary, end) = (Summary::open(folder, at.state).ok()?, limit(at.state, to));
+
+        while let Some(entry) = summary.next_entry().filter(|entry| entry.start < end) {
+            if entry.start < at.offset {
+                continue;
+            }
+            // The records between two entries are in the segment itself.
+            let gap = self.add_records(&segment, at.offset..entry.start)?;
+            at.offset = Some(gap.offset).filter(|offset| *offset == entry.start)?;
+
+            match summary.record(at)? {
+                Record::Begin => {}
+                Record::Change(change) => self.add_if_fits(change),
+                Record::Next(id) => return Some(Position::of(id)),
+            }
+            at.offset = entry.end;
+        }
+
+        let rest = self.add_records(&segment, at.offset..end)?;
+        let after = Position { offset: rest.offset, ..at };
+        rest.next.map(Position::of).or((after == to).then_some(to))
+    }
+
+    fn add_records(&mut self, segment: &Segment, offsets: Range<u64>) -> Option<Scanned> {
+        let add = |_, change: Change<'_>| {
+            self.add_if_fits(change);
+            Ok::<_, LogError>(())
+        };
+        segment.scan(offsets.start, offsets.end, add).ok()
+    }
+
+    fn add_if_fits(&mut self, change: Change<'_>) {
+        if self.fits() {
+            self.add(change);
+        }
     }
 
     /// Whether the range has no change.

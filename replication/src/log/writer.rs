@@ -1,17 +1,18 @@
-//! The log of the active board: plain files, buffered, never synced.
+//! The log of the active board: plain files, buffered, never synced. Its newest records can be in [memory].
 //!
 //! The active board keeps the folder itself durable. This log only serves the receiving boards and the next capture, so
 //! it may be lost at any time. The log is then *broken* until the next state starts a new segment.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::fstatvfs;
 
+use super::memory::{self, Memory};
 use super::record::{self, Record};
-use super::segment::{segments, unless_missing};
+use super::segment::{remove, segments};
 use super::{Change, Position, SEGMENT_BYTES_MAX, is_copied_xattr};
 use crate::capture::LOST_AND_FOUND;
 use crate::manifest::CkptId;
@@ -23,6 +24,7 @@ pub struct Writer {
     /// `None` while the log is broken.
     open: Option<Open>,
     last_cut: Option<CkptId>,
+    uses_memory: bool,
 }
 
 /// The segment that takes new records. A segment is the file with the changes between two states.
@@ -32,6 +34,8 @@ struct Open {
     flushed: Position,
     buffer: Vec<u8>,
     omits_bytes: bool,
+    memory: Memory,
+    uses_memory: bool,
 }
 
 impl Writer {
@@ -42,9 +46,10 @@ impl Writer {
     pub fn new(folder: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         for (id, _) in segments(folder)? {
-            unless_missing(fs::remove_file(folder.join(id.to_string())))?;
+            remove(folder, id)?;
         }
-        Ok(Self { folder: folder.to_owned(), open: None, last_cut: None })
+        memory::remove_summaries(folder)?;
+        Ok(Self { folder: folder.to_owned(), open: None, last_cut: None, uses_memory: false })
     }
 
     /// Logs a change that was made. What is not part of a state is left out: attributes of the board, and `lost+found`.
@@ -105,6 +110,16 @@ impl Writer {
         }
 
         self.open = Open::create(&self.folder, id).ok();
+        self.use_memory(self.uses_memory);
+    }
+
+    /// Sets whether further records go to the [memory](super::memory), as far as they fit.
+    #[doc(hidden)]
+    pub fn use_memory(&mut self, is_on: bool) {
+        self.uses_memory = is_on;
+        if let Some(open) = &mut self.open {
+            open.uses_memory = is_on;
+        }
     }
 
     /// Logs the writes in the rest of this segment as [`Change::Omitted`]. [`read`](super::read) ends before the first
@@ -126,7 +141,7 @@ impl Writer {
     pub fn abandon(&mut self) {
         if let Some(open) = self.open.take().filter(|open| open.flushed.offset > LONG_BYTES) {
             // The next state needs the space. If this fails, the file is removed after that state.
-            _ = fs::remove_file(self.folder.join(open.flushed.state.to_string()));
+            _ = remove(&self.folder, open.flushed.state);
         }
     }
 }
@@ -134,10 +149,14 @@ impl Writer {
 impl Open {
     /// Creates the empty segment for the changes after the state `id`.
     fn create(folder: &Path, id: CkptId) -> io::Result<Self> {
-        // Only this user may read the file, because the changes may contain secrets of the service.
-        let path = folder.join(id.to_string());
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Self { file, flushed: Position::of(id), buffer: Vec::new(), omits_bytes: false })
+        Ok(Self {
+            file: memory::create(&folder.join(id.to_string()))?,
+            flushed: Position::of(id),
+            buffer: Vec::new(),
+            omits_bytes: false,
+            memory: Memory::new(folder),
+            uses_memory: false,
+        })
     }
 
     /// Closes the segment with a record that leads readers to the segment of the state `next`.
@@ -172,13 +191,23 @@ impl Open {
 
     /// False if the log breaks.
     fn flush(&mut self) -> bool {
-        let is_written = self.file.write_all(&self.buffer).is_ok();
+        let is_written = self.buffer.is_empty() || self.write_buffer().is_ok();
         let before = self.flushed;
         self.flushed = self.end();
         self.buffer.clear();
 
         let is_check_due = before.offset / LONG_BYTES != self.flushed.offset / LONG_BYTES;
         is_written && (!is_check_due || self.leaves_space())
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        // Records that are never sent would stay in memory.
+        let is_sent = !self.omits_bytes && self.end().is_sendable();
+        if self.uses_memory && is_sent && self.memory.store(self.flushed, &self.buffer)? {
+            // The length of the segment tells a restarted agent how far the log has come.
+            return self.file.set_len(self.end().offset);
+        }
+        self.file.write_all_at(&self.buffer, self.flushed.offset)
     }
 
     /// The log must not fill the disk of the service.

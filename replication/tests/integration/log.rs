@@ -2,6 +2,7 @@
 
 mod folders;
 mod inbox;
+mod memory;
 mod replays;
 mod scans;
 mod service;

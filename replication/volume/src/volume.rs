@@ -26,6 +26,8 @@ use hedgerow_replication::{ChunkId, CkptId};
 
 pub use self::collect::Space;
 pub use self::ingest::HotList;
+#[doc(hidden)]
+pub use self::offline::Held;
 pub use self::offline::Offline;
 pub use self::read::Reader;
 pub(crate) use self::record::{Phase, Record};

@@ -4,6 +4,7 @@ mod damage;
 mod deltas;
 mod space;
 mod unsent;
+mod wear;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};

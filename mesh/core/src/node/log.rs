@@ -1,5 +1,7 @@
 //! Queries about the write log of a service.
 
+use core::time::Duration;
+
 use super::Node;
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
@@ -28,10 +30,19 @@ impl Node {
 
     /// The age of the newest copy on another board. The write log on that board counts as part of the copy.
     pub(super) fn copy_age_ms(&self, now: Time, instance: &Instance) -> Option<u64> {
-        let captured = self.copies.source(instance).and_then(Source::confirmed_at);
-        let state = captured.map(|at| now.since(at).as_millis() as u64);
-        let log = self.failover.assignment(instance).and_then(Assignment::log_behind_ms);
-        state.into_iter().chain(log.map(u64::from)).min()
+        let state = self.stored_copy_age(now, instance).map(|age| age.as_millis() as u64);
+        let here = self.failover.assignment(instance);
+        let log = here.and_then(Assignment::log_behind_ms).map(u64::from);
+
+        // A standby that is away keeps its log, which can be an hour newer than its state.
+        let left_at = here.and_then(Assignment::followed_at).filter(|_| state.is_some());
+        let left = left_at.map(|at| now.since(at).as_millis() as u64);
+        state.into_iter().chain(log.or(left)).min()
+    }
+
+    /// The age of the newest state that another board has stored.
+    pub(super) fn stored_copy_age(&self, now: Time, instance: &Instance) -> Option<Duration> {
+        self.copies.source(instance).and_then(Source::confirmed_at).map(|at| now.since(at))
     }
 
     /// What a successful fsync of an instance guarantees, according to the most direct information that this board has.

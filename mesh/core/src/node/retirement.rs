@@ -72,8 +72,14 @@ impl Node {
         for (instance, attempt) in self.unconfirmed_receivers() {
             let known = before.get(&instance).filter(|(known, _)| *known == attempt);
             let since = known.map_or(now, |(_, since)| *since);
-            let age = self.copy_age_ms(now, &instance).map(Duration::from_millis);
+            // Only a state counts, because the standby may not have synced its write log.
+            let age = self.stored_copy_age(now, &instance);
             let is_copied = age.is_some_and(|age| age < now.since(since));
+            let here = self.failover.assignment(&instance);
+            if !is_copied && here.is_some_and(|it| it.log_behind_ms().is_some()) {
+                self.copies.capture_soon(&instance);
+            }
+
             if is_copied || self.copies.source(&instance).is_none() {
                 let (parts, ctx) = self.ctx(now, out);
                 parts.failover.announce_retired(&ctx, &instance, attempt, Ok(()));

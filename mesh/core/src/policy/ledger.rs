@@ -3,6 +3,9 @@
 //! The agent and the simulator each keep one ledger for each log that they send. It is no part of the node, because no
 //! fsync may wait for the node's queue. See `docs/design/fsync.md`.
 
+#[cfg(test)]
+mod tests;
+
 use core::ops::Range;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +59,9 @@ pub struct Ledger {
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
     pub receipts: BTreeMap<NodeId, Position>,
-    /// When the receipt of each of these boards has advanced last.
+    /// The position up to which each of these boards has written the log, perhaps without a sync.
+    written: BTreeMap<NodeId, Position>,
+    /// When the receipt or the written position of each of these boards has advanced last.
     advanced: BTreeMap<NodeId, Time>,
     /// When the capture or the transfer of the next state for each of these boards has advanced last.
     state_advanced: BTreeMap<NodeId, Time>,
@@ -114,6 +119,10 @@ struct Server {
     bypass: Option<Bypass>,
     /// The sequence number of the newest fsync that was seen.
     ticket: u64,
+    /// All logged changes that an fsync has covered are before this position.
+    covered: Option<Position>,
+    /// The same for the fsyncs that are answered.
+    answered: Option<Position>,
     waiting: VecDeque<Waiting>,
     /// Ends of the log that some board lacks, each with the time of its oldest change.
     unconfirmed: VecDeque<(Position, Time)>,
@@ -177,6 +186,7 @@ impl Ledger {
     pub fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>, now: Time) {
         let Some(receipt) = receipt else {
             self.receipts.remove(&from);
+            self.written.remove(&from);
             self.advanced.remove(&from);
             self.state_advanced.remove(&from);
             return self.set_stuck(from, None);
@@ -191,6 +201,28 @@ impl Ledger {
             let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
             server.unconfirmed.drain(..confirmed);
         }
+    }
+
+    /// A board with a receipt has written the log up to `end`. A takeover finds that, unless the board loses power first.
+    /// So it counts for the lag, but answers no fsync.
+    #[doc(hidden)]
+    pub fn on_written(&mut self, from: NodeId, end: Position, now: Time) {
+        if self.written_by(&from).is_some_and(|before| before < end) {
+            self.written.insert(from, end);
+            self.advanced.insert(from, now);
+        }
+    }
+
+    /// How far a board has the log, with or without a sync.
+    #[doc(hidden)]
+    pub fn written_by(&self, board: &NodeId) -> Option<Position> {
+        self.receipts.get(board).max(self.written.get(board)).copied()
+    }
+
+    /// The targets must sync the log up to here at once. They may delay the sync of later records.
+    #[doc(hidden)]
+    pub fn covered_by_fsyncs(&self) -> Option<Position> {
+        self.server.as_ref()?.covered
     }
 
     /// A capture has advanced, or has `completed` a state. That explains no wait for a board with a state to fetch.
@@ -243,7 +275,7 @@ impl Ledger {
     /// Removes the fsyncs that every needed board has, and returns the newest ticket among them.
     pub fn take_answer(&mut self) -> Option<u64> {
         let Self { need, server, receipts, .. } = self;
-        let Server { waiting, cut, .. } = server.as_mut()?;
+        let Server { waiting, cut, answered, .. } = server.as_mut()?;
 
         // A state that was made without a cut says nothing about the log.
         let receipt = |board: &NodeId| receipts.get(board).filter(|has| has.state <= *cut);
@@ -257,7 +289,12 @@ impl Ledger {
         };
 
         let count = waiting.iter().take_while(is_safe).count();
-        waiting.drain(..count).next_back().map(|fsync| fsync.ticket)
+        let mut newest = None;
+        for fsync in waiting.drain(..count) {
+            *answered = fsync.at.max(*answered);
+            newest = Some(fsync.ticket);
+        }
+        newest
     }
 
     /// Whether a file server is connected.
@@ -308,17 +345,31 @@ impl Ledger {
             server.end.is_some() && !self.is_stuck(server, board, **has, now) && !is_ahead(has)
         };
         let followers = self.receipts.iter().filter(follows);
-        let behind = List::capped(followers.map(|(board, has)| (*board, server.lag_ms(*has, now))));
+        let lag_ms = |board, has| server.lag_ms(self.position_for_lag(server, board, has), now);
+        let behind = List::capped(followers.map(|(board, has)| (*board, lag_ms(board, *has))));
+
+        // Records that all targets had confirmed are freed. A new target lacks them, as does one with a damaged log.
+        let lacks_open_segment = |(board, at): (&NodeId, &Position)| {
+            at.state == server.cut && !self.is_behind_bypass(board)
+        };
 
         // Only a new state continues a broken log, and it bounds the replay at a takeover.
         let wants_state = server.end.is_none_or(|end| self.is_long(end))
             || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
             || self.due_bypass(now).is_some()
-            || self.receipts.values().any(is_ahead);
+            || self.receipts.values().any(is_ahead)
+            || self.stuck.iter().any(lacks_open_segment);
 
         let stalled_since = server.waiting.front().map(|fsync| self.stalled_since(fsync, now));
         let waits_ms = stalled_since.map_or(0, |since| age_ms(since, now));
         LogReport { wants_state, waits_ms, behind, off: false }
+    }
+
+    /// A small lag tells the node that a board has the fsyncs which did not wait for it. So records without a sync count
+    /// only if the receipt covers all answered fsyncs.
+    fn position_for_lag(&self, server: &Server, board: &NodeId, receipt: Position) -> Position {
+        let has_answered_fsyncs = Some(receipt) >= server.answered;
+        self.written_by(board).filter(|_| has_answered_fsyncs).unwrap_or(receipt)
     }
 
     /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
@@ -406,6 +457,11 @@ impl Server {
         let at_cut = if is_new_segment { changes } else { self.changes.start };
         self.changes = at_cut..changes;
 
+        if self.covered.is_none() {
+            // An earlier agent may have answered fsyncs up to here.
+            (self.covered, self.answered) = (Some(end), Some(end));
+        }
+
         // The changes that were in no log are in the state at which this segment begins.
         let unlogged = self.waiting.iter_mut().rev().take_while(|fsync| fsync.at.is_none());
         unlogged.for_each(|fsync| fsync.at = Some(Position::new(end.state, 0)));
@@ -418,6 +474,8 @@ impl Server {
     /// The fsyncs up to `ticket` wait for the present end of the log.
     fn on_fsync(&mut self, ticket: u64, now: Time) {
         self.ticket = ticket;
+        self.covered = self.covered.max(self.end);
+
         // In a full list, they are merged with the newest entry, which keeps its age.
         let merged = if self.waiting.len() >= ENTRIES_MAX { self.waiting.pop_back() } else { None };
         let since = merged.map_or(now, |fsync| fsync.since);
@@ -459,218 +517,4 @@ impl Server {
 /// An age for a report. It is at least 1, because 0 means "none".
 fn age_ms(since: Time, now: Time) -> u32 {
     millis(now.since(since)).max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::id::{Epoch, Keypair};
-
-    fn board(number: u8) -> NodeId {
-        Keypair::from_seed(&[number; 32]).public()
-    }
-
-    fn state(seq: u64) -> CheckpointId {
-        CheckpointId { epoch: Epoch(3), seq }
-    }
-
-    fn at(seq: u64, offset: u64) -> Option<Position> {
-        Some(Position::new(state(seq), offset))
-    }
-
-    fn progress(ticket: u64, end: Option<Position>) -> Progress {
-        Progress {
-            ticket,
-            end: end.map_or(LogEnd::Broken, LogEnd::Sendable),
-            ..Progress::default()
-        }
-    }
-
-    fn bypassed(ticket: u64, end: Option<Position>) -> Progress {
-        Progress { ticket, end: LogEnd::Bypassed(end.unwrap()), ..Progress::default() }
-    }
-
-    fn unsendable(ticket: u64, segment: CheckpointId) -> Progress {
-        Progress { ticket, end: LogEnd::Unsendable(segment), ..Progress::default() }
-    }
-
-    fn needing(boards: &[u8]) -> Ledger {
-        let need = FsyncNeed::Boards(List::capped(boards.iter().copied().map(board)));
-        Ledger { need, ..Ledger::default() }
-    }
-
-    fn sync(ledger: &mut Ledger, ticket: u64, end: Option<Position>) {
-        ledger.on_progress(&progress(ticket, end), Time(0));
-    }
-
-    #[test]
-    fn an_fsync_waits_for_each_needed_board() {
-        let mut ledger = needing(&[1, 2]);
-        sync(&mut ledger, 1, at(1, 100));
-        sync(&mut ledger, 2, at(1, 200));
-        ledger.on_receipt(board(1), at(1, 200), Time(0));
-        ledger.on_receipt(board(3), at(1, 200), Time(0));
-        assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(2), at(1, 199), Time(0));
-        assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
-        ledger.on_receipt(board(2), at(2, 0), Time(0));
-        assert_eq!(ledger.take_answer(), None, "the log was not cut at that state");
-        sync(&mut ledger, 2, at(2, 0));
-        assert_eq!(ledger.take_answer(), Some(2));
-    }
-
-    #[test]
-    fn an_fsync_of_a_broken_log_waits_for_the_next_state() {
-        let mut ledger = needing(&[1]);
-        ledger.on_receipt(board(1), at(1, 500), Time(0));
-        sync(&mut ledger, 1, None);
-        ledger.on_progress(&unsendable(2, CheckpointId { epoch: Epoch(0), seq: 2 }), Time(0));
-        assert!(ledger.report(Time(0)).wants_state);
-        assert_eq!(ledger.take_answer(), None);
-        sync(&mut ledger, 2, at(2, 70));
-        assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(1), at(2, 0), Time(0));
-        assert_eq!(ledger.take_answer(), Some(2));
-    }
-
-    #[test]
-    fn an_fsync_behind_a_bypass_gets_a_state_at_once_and_its_board_still_follows() {
-        let (mut ledger, now) = (needing(&[1]), Time(0));
-        ledger.on_progress(&progress(1, at(1, 100)), now);
-        ledger.on_progress(&bypassed(1, at(1, 200)), now);
-        assert!(!ledger.report(now).wants_state && ledger.report(now + BYPASS_DELAY).wants_state);
-        ledger.on_progress(&bypassed(2, at(1, 300)), now);
-        assert!(ledger.report(now).wants_state);
-        assert_eq!((ledger.sendable_end(), ledger.end()), (at(1, 100), at(1, 300)));
-        ledger.on_receipt(board(1), at(1, 100), now);
-        assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
-
-        ledger.on_progress(&progress(2, at(2, 0)), now);
-        ledger.set_stuck(board(1), at(1, 100));
-        ledger.on_sending(board(1), now + Duration::from_secs(8));
-        let report = ledger.report(now + Duration::from_secs(9));
-        assert_eq!((report.wants_state, report.waits_ms), (false, 1));
-        assert_eq!(*report.behind, [(board(1), 9_000)]);
-        let late = ledger.report(now + SLOW_WAIT_MAX);
-        assert!(late.behind.is_empty() && late.waits_ms == 60_000);
-        ledger.on_receipt(board(1), at(2, 0), now);
-        assert_eq!((ledger.take_answer(), ledger.sendable_end()), (Some(2), at(2, 0)));
-        assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
-    }
-
-    #[test]
-    fn a_board_behind_a_bypass_is_close_until_its_state_stops_advancing() {
-        let (mut ledger, begun) = (needing(&[1]), Time(0));
-        let after = |seconds| begun + Duration::from_secs(seconds);
-        let seen = |ledger: &Ledger, seconds| {
-            let LogReport { waits_ms, behind, .. } = ledger.report(after(seconds));
-            (waits_ms, behind.len(), ledger.lag_to_join(&board(1), 9_000, after(seconds)))
-        };
-        ledger.on_progress(&bypassed(1, at(1, 200)), begun);
-        ledger.on_receipt(board(1), at(1, 0), begun);
-        assert_eq!(seen(&ledger, 7), (2_000, 0, 9_000), "no capture advances");
-        ledger.on_capture(Some(state(2)), after(8));
-        assert_eq!(seen(&ledger, 12), (1, 1, CLOSE_LAG_MS));
-        ledger.on_capture(None, after(14));
-        assert_eq!(seen(&ledger, 15), (2_000, 0, 9_000), "it does not fetch its state");
-        ledger.on_sending(board(1), after(16));
-        assert_eq!(seen(&ledger, 17), (1, 1, CLOSE_LAG_MS));
-        assert_eq!(ledger.lag_to_join(&board(1), 31_000, after(17)), 31_000);
-        ledger.on_receipt(board(1), at(2, 0), after(18));
-        assert_eq!(ledger.lag_to_join(&board(1), 9_000, after(18)), 9_000, "it is in the log");
-    }
-
-    #[test]
-    fn each_bypass_is_a_new_request_for_a_state() {
-        let mut reported = Reported::default();
-        let sent = [1, 1, 2].map(|seq| {
-            let report = LogReport { wants_state: true, ..LogReport::default() };
-            let reports = reported.advance(report, Some(state(seq)));
-            reports.iter().map(|it| it.wants_state).collect::<Vec<_>>()
-        });
-        assert_eq!(sent, [vec![true], vec![], vec![false, true]]);
-    }
-
-    #[test]
-    fn an_agent_that_connects_during_a_bypass_sends_nothing_of_that_segment() {
-        let mut ledger = needing(&[1]);
-        ledger.on_progress(&bypassed(0, at(4, 300)), Time(0));
-        assert_eq!(ledger.sendable_end(), at(4, 0));
-    }
-
-    #[test]
-    fn an_fsync_that_has_failed_waits_no_longer() {
-        let mut ledger = needing(&[1]);
-        sync(&mut ledger, 1, None);
-        let failed = Progress { ticket: 1, answered: 1, ..Progress::default() };
-        ledger.on_progress(&failed, Time(0));
-        assert_eq!(ledger.report(Time(0)).waits_ms, 0);
-    }
-
-    #[test]
-    fn waiting_fsyncs_follow_a_new_need() {
-        let mut ledger = Ledger::default();
-        sync(&mut ledger, 7, None);
-        assert_eq!(ledger.take_answer(), None);
-        assert!(ledger.report(Time(0)).waits_ms > 0);
-        ledger.need = FsyncNeed::Nobody;
-        assert_eq!(ledger.take_answer(), Some(7));
-    }
-
-    #[test]
-    fn a_slow_board_is_not_taken_for_a_stalled_one() {
-        let (mut ledger, begun) = (needing(&[1]), Time(0));
-        let after = |seconds| begun + Duration::from_secs(seconds);
-        ledger.on_progress(&progress(1, at(1, 900)), begun);
-        ledger.on_receipt(board(1), at(1, 100), after(1));
-        assert_eq!(ledger.report(after(2)).waits_ms, 2_000);
-        ledger.on_receipt(board(1), at(1, 200), after(10));
-        ledger.on_receipt(board(1), at(1, 200), after(11));
-        assert_eq!(ledger.report(after(12)).waits_ms, 2_000);
-        ledger.on_receipt(board(1), at(1, 300), after(60));
-        assert_eq!(ledger.report(after(61)).waits_ms, 61_000);
-
-        let mut ledger = needing(&[1]);
-        ledger.on_progress(&progress(0, at(1, 0)), begun);
-        ledger.on_progress(&unsendable(1, state(1)), begun);
-        ledger.on_receipt(board(1), at(1, 100), begun);
-        assert_eq!(ledger.report(after(30)).waits_ms, 1, "the state of a burst is on its way");
-    }
-
-    #[test]
-    fn a_state_waits_for_the_end_of_a_burst() {
-        let wants_state = |end, has| {
-            let mut ledger = Ledger { free_bytes: 1 << 40, ..needing(&[1]) };
-            sync(&mut ledger, 0, at(1, end));
-            ledger.on_receipt(board(1), at(1, has), Time(0));
-            ledger.report(Time(0)).wants_state
-        };
-        assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES_MAX + 1, 0));
-        assert!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES));
-    }
-
-    #[test]
-    fn a_board_is_as_far_behind_as_the_oldest_change_that_it_lacks() {
-        let (mut ledger, begun) = (needing(&[1]), Time(0));
-        for second in 0..3 {
-            let progress = progress(0, at(1, 100 * (second + 1)));
-            ledger.on_progress(&progress, begun + Duration::from_secs(second));
-        }
-        ledger.on_receipt(board(1), at(1, 100), Time(0));
-        let now = begun + Duration::from_secs(3);
-        assert_eq!(*ledger.report(now).behind, [(board(1), 2000)]);
-        ledger.on_receipt(board(1), at(1, 300), Time(0));
-        assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
-    }
-
-    #[test]
-    fn many_small_changes_ask_for_a_state() {
-        let mut ledger = Ledger::default();
-        let wanted = [(1, 9), (1, 50_009), (1, 50_010), (2, 50_020)].map(|(seq, changes)| {
-            let end = LogEnd::Sendable(Position::new(state(seq), changes));
-            ledger.on_progress(&Progress { end, changes, ..Progress::default() }, Time(0));
-            ledger.report(Time(0)).wants_state
-        });
-        assert_eq!(wanted, [false, false, true, false]);
-    }
 }

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 
 use super::deltas::Bases;
 use super::ends::{for_log, for_node};
+use super::messages::Receipt;
 use super::push::Push;
 use crate::layout::{LogFolder, is_absent};
 use crate::locked;
@@ -39,6 +40,8 @@ use crate::state::{ckpt, to_checkpoint_id};
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// A file server that does not take a connection is tried again after this time.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// The memory of the log is freed in steps of at least this length.
+const RELEASE_STEP_BYTES: u64 = 256 << 10;
 /// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
 
@@ -70,6 +73,8 @@ struct Entry {
 struct Round {
     reports: Vec<LogReport>,
     segments: Option<SegmentsInUse>,
+    /// All targets have synced the log up to here.
+    confirmed: Option<Position>,
     /// Whether the file server has not got the last answer.
     has_unsent: bool,
     /// Whether the next report must not wait for an event.
@@ -189,7 +194,7 @@ impl Feeds {
             epoch,
             folder: self.stores.log_folder(instance),
             bases: Bases::of(&self.stores, instance),
-            end: watch::Sender::new(None),
+            ends: watch::Sender::default(),
             shared: Mutex::new(Shared { is_running, ..Shared::default() }),
             changed: Notify::new(),
             urgent: Notify::new(),
@@ -243,6 +248,15 @@ impl Repair {
     }
 }
 
+/// What the streams have to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Ends {
+    /// They may send up to here.
+    pub(super) sendable: Option<Position>,
+    /// See [`Ledger::covered_by_fsyncs`].
+    pub(super) covered: Option<Position>,
+}
+
 /// The log of one instance under one epoch.
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -250,8 +264,7 @@ pub(super) struct Feed {
     pub(super) epoch: Epoch,
     pub(super) folder: LogFolder,
     pub(super) bases: Bases,
-    /// The position up to which the streams may send.
-    pub(super) end: watch::Sender<Option<Position>>,
+    pub(super) ends: watch::Sender<Ends>,
     shared: Mutex<Shared>,
     /// Notified when the report may have changed.
     changed: Notify,
@@ -263,10 +276,14 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// A board has sent a receipt. None: its stream has ended.
-    pub(super) fn on_receipt(&self, from: NodeId, receipt: Option<Position>) {
-        let receipt = receipt.map(for_node);
-        self.update(|shared| shared.ledger.on_receipt(from, receipt, ledger_time()));
+    /// A board has sent a receipt. One without positions stands for the end of its stream.
+    pub(super) fn on_receipt(&self, from: NodeId, Receipt { synced, written, .. }: Receipt) {
+        self.update(|Shared { ledger, .. }| {
+            ledger.on_receipt(from, synced.map(for_node), ledger_time());
+            if let Some(end) = written {
+                ledger.on_written(from, for_node(end), ledger_time());
+            }
+        });
     }
 
     /// The position at which the log does not continue for a board, so that it needs a newer state.
@@ -288,6 +305,8 @@ impl Feed {
             let sent = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
             shared.unsent = (sent == Err(rustix::io::Errno::AGAIN)).then_some(ticket);
         }
+
+        shared.choose_memory();
 
         if shared.ledger.due_bypass(now) != due {
             self.urgent.notify_one();
@@ -321,7 +340,7 @@ impl Feed {
 
                     let end = self.shared().ledger.end().map(for_log);
                     self.update(Shared::on_server_end);
-                    self.end.send_replace(None);
+                    self.ends.send_replace(Ends::default());
                     if let Some(end) = end {
                         let folder = self.folder.clone();
                         drop(spawn_blocking(move || folder.close_at(end)));
@@ -352,6 +371,8 @@ impl Feed {
             let length = server.recv(&mut packet).await?;
             let progress = match Progress::decode(&packet[..length]) {
                 Ok(progress) => progress,
+                // An older server keeps its log on the disk.
+                Err(_) if wire::is_refusal(&packet[..length]) => continue,
                 Err(error) => {
                     let chunk = Suspect::decode(&packet[..length]).ok_or(error)?;
                     let (instance, server) = (self.instance.clone(), Arc::downgrade(server));
@@ -360,18 +381,20 @@ impl Feed {
                 }
             };
 
-            let mut end = None;
-            self.update(|shared| {
-                shared.ledger.on_progress(&for_ledger(&progress), ledger_time());
-                end = shared.ledger.sendable_end().map(for_log);
+            let mut ends = Ends::default();
+            self.update(|Shared { ledger, .. }| {
+                ledger.on_progress(&for_ledger(&progress), ledger_time());
+                ends.sendable = ledger.sendable_end().map(for_log);
+                ends.covered = ledger.covered_by_fsyncs().map(for_log);
             });
-            self.end.send_if_modified(|known| std::mem::replace(known, end) != end);
+            self.ends.send_if_modified(|known| std::mem::replace(known, ends) != ends);
         }
     }
 
     /// Reports each change to the node, and removes the segments that nobody needs.
     async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>, service: PathBuf) {
         let (mut reported, mut cleaned, mut captured_bytes) = (Reported::default(), None, None);
+        let mut released = Position::default();
         loop {
             // A capture that reads on counts as progress. None is below each number, so its start counts too.
             let bytes = progress::of(&service).remove(&Phase::Capture);
@@ -380,7 +403,7 @@ impl Feed {
             }
             captured_bytes = bytes;
 
-            let Round { reports, segments, has_unsent, changes_with_time } =
+            let Round { reports, segments, confirmed, has_unsent, changes_with_time } =
                 self.next_round(&mut reported);
             for report in reports {
                 let input =
@@ -393,6 +416,15 @@ impl Feed {
                 cleaned = segments;
                 let feed = self.clone();
                 drop(spawn_blocking(move || feed.clean_up(in_use)));
+            }
+
+            let next_release =
+                Position { offset: released.offset + RELEASE_STEP_BYTES, ..released };
+            if let Some(end) = confirmed.filter(|end| *end >= next_release) {
+                released = end;
+                let segments = self.folder.segments();
+                // After an error, the memory stays full, and the log continues on the disk.
+                drop(spawn_blocking(move || log::memory::release(&segments, end)));
             }
 
             tokio::select! {
@@ -418,7 +450,11 @@ impl Feed {
         let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
         let is_bypass_pending = ledger.is_bypassed() && due_bypass.is_none();
         let oldest = ledger.oldest_needed(targets).map(ckpt);
+        let receipts = targets.iter().map(|target| ledger.receipts.get(target).copied());
+        // A state that was made without a cut says nothing about the log.
+        let confirmed = receipts.min().flatten().min(ledger.end());
         Round {
+            confirmed: confirmed.map(for_log),
             changes_with_time: report.waits_ms > 0 || is_lagging || is_bypass_pending,
             reports: reported.advance(report, due_bypass),
             segments: ledger.end().map(|end| SegmentsInUse { oldest, open: for_log(end).state }),
@@ -443,6 +479,8 @@ struct Shared {
     server: Option<Arc<UnixDatagram>>,
     /// An answer that did not fit into the socket's buffer.
     unsent: Option<u64>,
+    /// What the file server was told with [`Request::UseMemory`].
+    uses_memory: bool,
     targets: Vec<NodeId>,
     is_running: bool,
     /// Whether the service runs, and has no file server.
@@ -458,10 +496,21 @@ impl Shared {
         self.has_server_ended &= is_running;
     }
 
+    /// The log needs no disk while a target stores it. If the socket is full, the next update tries again.
+    fn choose_memory(&mut self) {
+        let is_wanted = !self.ledger.receipts.is_empty();
+        if let Some(server) = self.server.as_ref().filter(|_| is_wanted != self.uses_memory) {
+            let packet = Request::UseMemory(is_wanted).encode();
+            if send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok() {
+                self.uses_memory = is_wanted;
+            }
+        }
+    }
+
     fn on_server_end(&mut self) {
         self.ledger.on_server_end();
         self.server = None;
-        self.unsent = None;
+        (self.unsent, self.uses_memory) = (None, false);
         self.has_server_ended = self.is_running;
     }
 

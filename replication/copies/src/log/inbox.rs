@@ -1,4 +1,4 @@
-//! The target's side: one thread for each instance writes the log that arrives, and syncs it.
+//! The target's side: one thread for each instance writes the log that arrives, and syncs it when an fsync needs that.
 //!
 //! The driver opens and closes a session in the same loop iteration in which the node decides. So a receipt (an
 //! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
@@ -19,6 +19,7 @@ use hedgerow_sys::files::sync_folder;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{Access, access};
 use tokio::sync::watch;
+use zstd::bulk::Decompressor;
 
 use super::deltas::Bases;
 use super::ends::for_node;
@@ -39,9 +40,13 @@ const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
+/// Records that no fsync needs are synced after this time, just before the kernel would write them anyway.
+const SYNC_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1_500 } else { 25_000 });
+/// They are also synced at this length, because the active keeps them in memory until then.
+const DELAYED_BYTES_MAX: u64 = 1 << 20;
 /// A session reads a part of its log again at this interval.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
-/// One such check reads about 1 MiB for each slice.
+/// One such check reads so many slices of new records, and one of older records. A slice has about 1 MiB.
 const CHECKED_SLICES_MAX: u32 = 8;
 /// The deltas between two receipts. A short delta can stand for many records.
 const DELTAS_MAX: usize = 16;
@@ -154,6 +159,8 @@ struct Mailbox {
     /// The newest state when a delta could not be decoded. The active gets no base until there is a newer one.
     failed_base: Option<CkptId>,
     records: Vec<(Records, Vec<u8>)>,
+    /// Whether an fsync needs one of these records, or an earlier one.
+    must_sync: bool,
     waiting_bytes: usize,
     /// The bytes that were read from the stream.
     read: u64,
@@ -164,10 +171,11 @@ struct Mailbox {
 
 /// What the thread of a session does next.
 enum Work {
-    /// `held` is as in the [`Mailbox`].
+    /// The fields are as in the [`Mailbox`].
     Batch {
         held: CkptId,
         records: Vec<(Records, Vec<u8>)>,
+        must_sync: bool,
     },
     Idle,
     End,
@@ -210,8 +218,11 @@ impl Session {
     /// Gives records to the thread. False if the sender has ignored its window.
     pub(super) fn post(&self, records: Records, bytes: Vec<u8>) -> bool {
         let mut mailbox = self.mailbox();
-        mailbox.waiting_bytes += bytes.len();
-        mailbox.records.push((records, bytes));
+        mailbox.must_sync |= !records.may_delay_sync;
+        if !bytes.is_empty() {
+            mailbox.waiting_bytes += bytes.len();
+            mailbox.records.push((records, bytes));
+        }
         let fits = mailbox.waiting_bytes <= WAITING_BYTES_MAX;
         drop(mailbox);
         self.posted.notify_one();
@@ -266,23 +277,22 @@ impl Session {
         })
     }
 
-    /// Finds damage in the log while the active can send it again. It reads from the newest state to the end, and repeats.
+    /// Finds damage in the log while the active can replace it. It reads new records soon, and all others in turn.
     fn check_records(&self, inbox: &Path, ended: &Receiver<()>) -> Result<(), LogError> {
-        let mut unchecked = None::<Position>;
+        let (mut new, mut old) = (Position::default(), Position::default());
         while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
             let (held, end) = (self.mailbox().held, self.receipt.borrow().synced);
             let Some((first, end)) = held.map(Position::of).zip(end) else { continue };
+            let check = |at: Position, end| match log::check_slice(inbox, at.max(first), end) {
+                // A newer state has replaced that segment.
+                Err(_) if self.mailbox().held != held => Ok(at),
+                checked => checked,
+            };
 
-            let mut at = unchecked.map_or(first, |at| at.max(first));
+            old = check(if old < new { old } else { first }, new)?;
             for _ in (0..CHECKED_SLICES_MAX).take_while(|_| !self.is_closed()) {
-                match log::check_slice(inbox, at, end) {
-                    Ok(next) => at = next,
-                    // A newer state has replaced that segment.
-                    Err(_) if self.mailbox().held != held => break,
-                    Err(error) => return Err(error),
-                }
+                new = check(new, end)?;
             }
-            unchecked = (at < end).then_some(at);
         }
         Ok(())
     }
@@ -290,18 +300,22 @@ impl Session {
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
         let (mut inbox, mut last_held) = (None::<Inbox>, None);
-        let mut base = None;
+        let (mut base, mut sync_at) = (None, None::<Instant>);
         let mut confirmed = Confirmed::open(folder);
-        let mut decompressor = zstd::bulk::Decompressor::new()?;
+        let mut decompressor = Decompressor::new()?;
 
         loop {
-            let (held, arrived) = match self.next_work(last_held)? {
-                Work::End => return Ok(()),
+            let (held, arrived, must_sync) = match self.next_work(last_held, sync_at)? {
+                Work::End => {
+                    // A takeover may follow, and must find the same log if a power cut makes it start again.
+                    inbox.as_mut().map(Inbox::sync_without_zeros).transpose()?;
+                    return Ok(());
+                }
                 Work::Idle => {
                     inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
                     continue;
                 }
-                Work::Batch { held, records } => (held, records),
+                Work::Batch { held, records, must_sync } => (held, records, must_sync),
             };
 
             let inbox = match &mut inbox {
@@ -317,27 +331,45 @@ impl Session {
                 base = (!has_failed && self.bases.has_volume()).then_some(held);
             }
 
-            let space = |(head, _): &(Records, Vec<u8>)| match head {
-                Records { is_delta: true, .. } => BATCH_BYTES as u64,
-                Records { bytes, .. } => u64::from(*bytes),
-            };
-            reclaim_space_for_log(folder.path(), arrived.iter().map(space).sum());
-            for (Records { at, is_packed, is_delta, .. }, bytes) in arrived {
-                if is_delta {
-                    inbox.append(at, &self.decode(&bytes, held)?)?;
-                } else if is_packed {
-                    inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?;
-                } else {
-                    inbox.append(at, &bytes)?;
-                }
+            reclaim_space_for_log(folder.path(), arrived.iter().map(stored_bytes).sum());
+            for (head, bytes) in arrived {
+                inbox.append(head.at, &self.unpack(head, bytes, held, &mut decompressor)?)?;
             }
 
-            // A receipt promises that a takeover finds these records on the disk.
-            let synced = inbox.sync()?;
+            // `synced` promises that a takeover finds these records, also after a power cut.
+            let (written, before) = (inbox.end(), self.receipt.borrow().synced);
+            let may_delay = !must_sync && sync_at.is_none_or(|at| Instant::now() < at);
+            let synced = match before.filter(|it| may_delay && is_near(*it, written)) {
+                Some(before) => before,
+                None if must_sync => inbox.sync()?,
+                None => inbox.sync_without_zeros()?,
+            };
+            let first_sync_at = || sync_at.unwrap_or_else(|| Instant::now() + SYNC_DELAY);
+            sync_at = (synced < written).then(first_sync_at);
+
             check_exists(folder, inbox)?;
-            self.receipt
-                .send_modify(|receipt| (receipt.synced, receipt.base) = (Some(synced), base));
+            self.receipt.send_modify(|receipt| {
+                *receipt =
+                    Receipt { synced: Some(synced), written: Some(written), base, ..*receipt }
+            });
             confirmed.raise_to(synced);
+        }
+    }
+
+    /// The records of one message.
+    fn unpack(
+        &self,
+        head: Records,
+        bytes: Vec<u8>,
+        held: CkptId,
+        decompressor: &mut Decompressor<'_>,
+    ) -> Result<Vec<u8>, InboxError> {
+        match head {
+            Records { is_delta: true, .. } => self.decode(&bytes, held),
+            Records { is_packed: true, .. } => {
+                Ok(decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)
+            }
+            _ => Ok(bytes),
         }
     }
 
@@ -349,19 +381,26 @@ impl Session {
         })
     }
 
-    /// Waits for records, or for a newer state than `last_held`.
-    fn next_work(&self, last_held: Option<CkptId>) -> Result<Work, InboxError> {
+    /// Waits for records, for a newer state than `last_held`, or for the time of a delayed sync.
+    fn next_work(
+        &self,
+        last_held: Option<CkptId>,
+        sync_at: Option<Instant>,
+    ) -> Result<Work, InboxError> {
         let is_idle = |mailbox: &mut Mailbox| {
-            !mailbox.is_closed && mailbox.held == last_held && mailbox.records.is_empty()
+            let has_work = mailbox.must_sync || !mailbox.records.is_empty();
+            !mailbox.is_closed && mailbox.held == last_held && !has_work
         };
+        let time_limit =
+            sync_at.map_or(CHECK_EVERY, |at| at.saturating_duration_since(Instant::now()));
         let (mut mailbox, waited) = self
             .posted
-            .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
+            .wait_timeout_while(self.mailbox(), time_limit, is_idle)
             .unwrap_or_else(PoisonError::into_inner);
         if mailbox.is_closed {
             return Ok(Work::End);
         }
-        if waited.timed_out() {
+        if waited.timed_out() && sync_at.is_none() {
             return Ok(Work::Idle);
         }
 
@@ -371,8 +410,21 @@ impl Session {
         let records = Vec::from_iter(mailbox.records.drain(..count));
         mailbox.waiting_bytes -= records.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
         self.credit(&mut mailbox);
-        Ok(Work::Batch { held, records })
+
+        let must_sync = mailbox.must_sync;
+        mailbox.must_sync &= !mailbox.records.is_empty();
+        Ok(Work::Batch { held, records, must_sync })
     }
+}
+
+/// Whether so few records lie between two positions that their sync may wait.
+fn is_near(synced: Position, written: Position) -> bool {
+    synced.state == written.state && written.offset - synced.offset < DELAYED_BYTES_MAX
+}
+
+/// An estimate of the disk space for the records of a message.
+fn stored_bytes((head, _): &(Records, Vec<u8>)) -> u64 {
+    if head.is_delta { BATCH_BYTES as u64 } else { head.bytes.into() }
 }
 
 /// The state `held` has followed `before`. The log of that one stays unless it is long, in case `held` cannot be read.

@@ -3,8 +3,9 @@
 //! ```text
 //! active                            target
 //!   Hello{instance, epoch} ──▶                   a target that refuses closes the stream
-//!                          ◀── Receipt           at once, after each sync, and as credit for bytes that it has read
+//!                          ◀── Receipt           at once, after each write or sync, and as credit for bytes that it has read
 //!   Records{at, bytes}, the bytes ──▶            from the position of the newest receipt on
+//!   Records{bytes: 0} ──▶                        asks for the sync that the target has delayed
 //! ```
 
 use hedgerow_core::base::id::Epoch;
@@ -25,7 +26,7 @@ pub(super) struct Hello {
 }
 
 /// Complete records of one segment follow.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Records {
     pub(super) at: Position,
     /// The length of what follows.
@@ -34,6 +35,15 @@ pub(super) struct Records {
     pub(super) is_packed: bool,
     /// Whether that is a [delta](super::deltas) instead. Only a target that has named a base gets one.
     pub(super) is_delta: bool,
+    /// Whether no fsync needs these records yet. Only a target that has sent [`Receipt::written`] is told so.
+    pub(super) may_delay_sync: bool,
+}
+
+impl Records {
+    /// Asks a target to sync what it has written.
+    pub(super) fn sync_request() -> Self {
+        Self::default()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -44,4 +54,6 @@ pub(super) struct Receipt {
     pub(super) consumed: u64,
     /// A state against whose files the target can decode deltas.
     pub(super) base: Option<CkptId>,
+    /// The end of the log with the records that are not synced yet. None from a release that syncs each message.
+    pub(super) written: Option<Position>,
 }

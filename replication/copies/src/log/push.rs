@@ -1,14 +1,13 @@
 //! Sends the log of one instance to one target, and forwards the target's receipts (acknowledgements).
 
 use std::convert::Infallible;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{io, mem};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::Swarm;
-use hedgerow_replication::CkptId;
 use hedgerow_replication::delta::Governor;
 use hedgerow_replication::log::Position;
 use hedgerow_sys::clock;
@@ -17,12 +16,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::feed::Feed;
-use super::messages::{Hello, Receipt};
-use super::reader::{Message, Reader};
+use super::feed::{Ends, Feed};
+use super::messages::{Hello, Receipt, Records};
+use super::reader::Reader;
 use crate::compression::InFlight;
 use crate::locked;
-use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
+use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, framed, halves};
 use crate::serve::paced;
 
 /// The first delay of the exponential backoff for opening a stream. The target may not know its role yet.
@@ -91,10 +90,8 @@ struct Stream<'a> {
 struct Flow<'p> {
     pace: Mutex<&'p mut Pace>,
     credit: Notify,
-    /// The newest receipt.
-    synced: watch::Sender<Option<Position>>,
-    /// The state for deltas, from that receipt.
-    base: Mutex<Option<CkptId>>,
+    /// The newest receipt, without its credit.
+    receipt: watch::Sender<Receipt>,
     in_flight: Mutex<InFlight>,
     governor: Arc<Mutex<Governor>>,
 }
@@ -111,8 +108,7 @@ impl Stream<'_> {
         let flow = Flow {
             pace: Mutex::new(&mut pace),
             credit: Notify::new(),
-            synced: watch::Sender::new(None),
-            base: Mutex::default(),
+            receipt: watch::Sender::default(),
             in_flight: Mutex::default(),
             governor: Arc::default(),
         };
@@ -131,14 +127,14 @@ impl Stream<'_> {
         let mut time_limit = SILENCE_TIMEOUT;
         loop {
             let receipt = incoming.receive(time_limit).await?;
-            let Receipt { synced, consumed, base } =
+            let receipt: Receipt =
                 receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             // An idle service sends nothing, and gets nothing.
             time_limit = Duration::MAX;
 
-            self.feed.on_receipt(self.to, synced);
-            *locked(&flow.base) = base;
-            flow.synced.send_if_modified(|newest| std::mem::replace(newest, synced) != synced);
+            self.feed.on_receipt(self.to, receipt);
+            let (consumed, positions) = (receipt.consumed, Receipt { consumed: 0, ..receipt });
+            flow.receipt.send_if_modified(|newest| mem::replace(newest, positions) != positions);
 
             let mut pace = locked(&flow.pace);
             let credited = pace.on_consumed(consumed, clock::now_ns());
@@ -157,51 +153,67 @@ impl Stream<'_> {
         outgoing: &mut Outgoing,
         flow: &Flow<'_>,
     ) -> Result<Infallible, WireError> {
-        let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
+        let (mut ends, mut receipts) = (self.feed.ends.subscribe(), flow.receipt.subscribe());
         let (mut sent, mut stuck_at) = (None::<Position>, None);
+        // The target syncs the log up to here without a further request.
+        let mut syncing = None::<Position>;
         let Feed { folder, bases, .. } = self.feed;
         let mut reader = Reader::new(folder.segments(), bases.clone(), flow.governor.clone());
 
         loop {
-            let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
+            let Ends { sendable, covered } = *ends.borrow_and_update();
+            let Receipt { synced, written, base, .. } = *receipts.borrow_and_update();
             // A target that has got a newer state needs nothing from before that state.
-            sent = sent.max(synced);
+            (sent, syncing) = (sent.max(synced), syncing.max(synced));
+            let may_delay_sync = written.is_some() && syncing >= covered;
 
-            if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
-                let base = *locked(&flow.base);
-                let read = reader.message(from, to, base).await?;
-                let was_stuck_at = stuck_at;
-                stuck_at = read.is_none().then_some(from);
-                if stuck_at != was_stuck_at {
-                    self.feed.set_stuck(self.to, stuck_at);
-                }
-
-                if let Some(Message { bytes, next }) = read {
-                    let start = locked(&flow.pace).sent();
-                    locked(&flow.in_flight).on_sending(start..start + bytes.len() as u64);
-                    let sending = paced(outgoing, &flow.pace, &flow.credit, &bytes);
-                    timeout(SILENCE_TIMEOUT * 4, sending)
-                        .await
-                        .map_err(|_| WireError::Silent)??;
-                    sent = Some(next);
-                    continue;
-                }
-            } else if stuck_at.take().is_some() {
-                self.feed.set_stuck(self.to, None);
+            let unsent = sent.zip(sendable).filter(|(from, to)| from < to);
+            let message = match unsent {
+                Some((from, to)) => reader.message(from, to, base).await?,
+                None => None,
+            };
+            let now_stuck_at = unsent.filter(|_| message.is_none()).map(|(from, _)| from);
+            if mem::replace(&mut stuck_at, now_stuck_at) != now_stuck_at {
+                self.feed.set_stuck(self.to, stuck_at);
             }
 
-            // Both senders outlive this function.
-            tokio::select! {
-                _ = ends.changed() => {}
-                _ = receipts.changed() => {}
-                () = sleep(SILENCE_TIMEOUT), if synced < sent => return Err(WireError::Silent),
-            }
+            let bytes = match message {
+                Some(message) => {
+                    sent = Some(message.next);
+                    message.encode(may_delay_sync)?
+                }
+                // An fsync has come after its records were sent.
+                None if !may_delay_sync && syncing < sent => framed(&Records::sync_request())?,
+                None => {
+                    let awaits_receipt = written.max(synced) < sent || synced < syncing;
+                    // Both senders outlive this function.
+                    tokio::select! {
+                        _ = ends.changed() => continue,
+                        _ = receipts.changed() => continue,
+                        () = sleep(SILENCE_TIMEOUT), if awaits_receipt => return Err(WireError::Silent),
+                    }
+                }
+            };
+
+            syncing = if may_delay_sync { syncing } else { sent };
+            flow.send(outgoing, &bytes).await?;
         }
+    }
+}
+
+impl Flow<'_> {
+    /// Sends a message as fast as the target gives credit.
+    async fn send(&self, outgoing: &mut Outgoing, bytes: &[u8]) -> Result<(), WireError> {
+        let start = locked(&self.pace).sent();
+        locked(&self.in_flight).on_sending(start..start + bytes.len() as u64);
+
+        let sending = paced(outgoing, &self.pace, &self.credit, bytes);
+        timeout(SILENCE_TIMEOUT * 4, sending).await.map_err(|_| WireError::Silent)?
     }
 }
 
 impl Drop for Stream<'_> {
     fn drop(&mut self) {
-        self.feed.on_receipt(self.to, None);
+        self.feed.on_receipt(self.to, Receipt::default());
     }
 }

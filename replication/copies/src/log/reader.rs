@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -31,14 +32,35 @@ pub(super) struct Reader {
     packer: Packer,
     fixed_effort: Option<Effort>,
     /// The segment in which the last message has ended.
-    open: Option<(CkptId, File)>,
+    open: Option<OpenSegment>,
+}
+
+struct OpenSegment {
+    id: CkptId,
+    on_disk: File,
+    in_memory: Option<File>,
 }
 
 /// Some records, ready to be sent.
 pub(super) struct Message {
-    pub(super) bytes: Vec<u8>,
+    pub(super) head: Records,
+    pub(super) body: Vec<u8>,
     /// The position after them.
     pub(super) next: Position,
+}
+
+impl Message {
+    /// Sets the length in `head`. A body is far shorter than 4 GiB.
+    fn new(head: Records, body: Vec<u8>, next: Position) -> Self {
+        Self { head: Records { bytes: body.len() as u32, ..head }, body, next }
+    }
+
+    /// The bytes for the stream.
+    pub(super) fn encode(self, may_delay_sync: bool) -> Result<Vec<u8>, WireError> {
+        let mut bytes = framed(&Records { may_delay_sync, ..self.head })?;
+        bytes.extend(self.body);
+        Ok(bytes)
+    }
 }
 
 /// The part of a [`Reader`] that works on another thread.
@@ -71,7 +93,7 @@ impl Reader {
             let is_cheap = effort == Effort::Fastest || records.len() < PACKED_BYTES_MIN;
             let may_be_delta = |base| locked(&self.packer.deltas).may_help(&records, from, base);
             if is_cheap && !base.is_some_and(may_be_delta) {
-                return Ok(Some(Message { bytes: pack(from, records, effort)?.0, next: to }));
+                return Ok(Some(pack(from..to, records, effort)?.0));
             }
         }
 
@@ -81,10 +103,7 @@ impl Reader {
             drop(previous);
             let message = packer.message(from, to, base, effort)?;
             let state = message.as_ref().map(|message| message.next.state);
-            Ok::<_, WireError>((
-                message,
-                state.and_then(|id| Some((id, open(&packer.segments, id)?))),
-            ))
+            Ok::<_, WireError>((message, state.and_then(|id| open(&packer.segments, id))))
         });
 
         let message;
@@ -103,13 +122,18 @@ impl Reader {
 
     /// The few records of a commit, if the kernel has them in memory. That saves the commit two thread switches.
     fn cached(&self, from: Position, to: Position) -> Option<Vec<u8>> {
-        let (_, file) = self.open.as_ref().filter(|(id, _)| [from.state, to.state] == [*id; 2])?;
+        let open = self.open.as_ref().filter(|open| [from.state, to.state] == [open.id; 2])?;
         let length = usize::try_from(to.offset - from.offset).ok()?;
         let mut records = (length <= INLINE_BYTES_MAX).then(|| vec![0; length])?;
 
-        let into = &mut [IoSliceMut::new(&mut records)];
-        let read = preadv2(file, into, from.offset, ReadWriteFlags::NOWAIT);
-        (read == Ok(length)).then_some(records)
+        // tmpfs does not know `NOWAIT`. Each of the two files has holes where the other one has the records.
+        let in_memory = open.in_memory.iter().map(|file| (file, ReadWriteFlags::empty()));
+        let mut files = in_memory.chain([(&open.on_disk, ReadWriteFlags::NOWAIT)]);
+        let is_read = files.any(|(file, flags)| {
+            let read = preadv2(file, &mut [IoSliceMut::new(&mut records)], from.offset, flags);
+            read == Ok(length) && log::are_whole(&records)
+        });
+        is_read.then_some(records)
     }
 }
 
@@ -130,28 +154,30 @@ impl Packer {
         if let Some(Encoded { delta, record_bytes }) = base.and_then(encode) {
             let is_whole = record_bytes == records.len();
             let cut = Position { offset: from.offset + record_bytes as u64, ..from };
-            let head = Records { at: from, bytes: 0, is_packed: false, is_delta: true };
+            let head = Records { at: from, is_delta: true, ..Records::default() };
             let next = if is_whole { next } else { cut };
-            return Ok(Some(Message { bytes: with_head(head, delta)?, next }));
+            return Ok(Some(Message::new(head, delta, next)));
         }
 
         let stopwatch = Stopwatch::start();
-        let (bytes, used) = pack(from, records, effort)?;
+        let (message, used) = pack(from..next, records, effort)?;
         let Cost { cpu, wall } = stopwatch.stop();
-        locked(&self.governor).on_frame(used, bytes.len(), cpu, wall);
-        Ok(Some(Message { bytes, next }))
+        locked(&self.governor).on_frame(used, message.body.len(), cpu, wall);
+        Ok(Some(message))
     }
 }
 
 /// Opens without atime updates, which could wait for the disk.
-fn open(segments: &Path, id: CkptId) -> Option<File> {
+fn open(segments: &Path, id: CkptId) -> Option<OpenSegment> {
     let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::CLOEXEC;
-    rustix::fs::open(segments.join(id.to_string()), flags, Mode::empty()).ok().map(File::from)
+    let open = |path| rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from);
+    let on_disk = open(segments.join(id.to_string()))?;
+    Some(OpenSegment { id, on_disk, in_memory: open(log::memory::path(segments, id)) })
 }
 
-/// Makes the message for the records at `at`. They are compressed only if that makes them shorter. Also returns the
+/// Makes the message for the records between two positions. They are compressed only if that makes them shorter. Also returns the
 /// compression level that was used.
-fn pack(at: Position, records: Vec<u8>, effort: Effort) -> Result<(Vec<u8>, Effort), WireError> {
+fn pack(span: Range<Position>, records: Vec<u8>, effort: Effort) -> io::Result<(Message, Effort)> {
     let (packed, used) = match effort {
         _ if records.len() < PACKED_BYTES_MIN => (None, Effort::Fastest),
         Effort::Fastest => (Some(compress_fastest(&records)?), effort),
@@ -159,16 +185,8 @@ fn pack(at: Position, records: Vec<u8>, effort: Effort) -> Result<(Vec<u8>, Effo
     };
     let packed = packed.filter(|packed| packed.len() < records.len());
 
-    let head = Records { at, bytes: 0, is_packed: packed.is_some(), is_delta: false };
-    Ok((with_head(head, packed.unwrap_or(records))?, used))
-}
-
-/// Sets the length in `head`, and puts it before `body`.
-fn with_head(head: Records, body: Vec<u8>) -> Result<Vec<u8>, WireError> {
-    let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
-    let mut message = framed(&Records { bytes, ..head })?;
-    message.extend(body);
-    Ok(message)
+    let head = Records { at: span.start, is_packed: packed.is_some(), ..Records::default() };
+    Ok((Message::new(head, packed.unwrap_or(records), span.end), used))
 }
 
 fn compress_fastest(records: &[u8]) -> io::Result<Vec<u8>> {

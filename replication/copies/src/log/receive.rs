@@ -65,7 +65,7 @@ async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infa
     loop {
         let records: Records = incoming.receive(Duration::MAX).await?.ok_or_else(gone)?;
         let length = records.bytes as usize;
-        if length == 0 || length > BATCH_BYTES_MAX {
+        if length > BATCH_BYTES_MAX {
             let what = format!("{length} bytes of a log, at most {BATCH_BYTES_MAX} allowed");
             return Err(WireError::Garbled(what));
         }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hedgerow_core::base::codec;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::delta::{Effort, Governor};
 use hedgerow_replication::log::{self, Change, Position, Writer};
@@ -73,10 +72,7 @@ impl Board {
         let mut from = Position::of(BASE);
         while from < sent.end {
             let message = reader.message(from, sent.end, base).await.unwrap().unwrap();
-            let head: Records =
-                codec::decode(&message.bytes[4..][..64.min(message.bytes.len() - 4)]).unwrap();
-            let body = message.bytes[message.bytes.len() - head.bytes as usize..].to_vec();
-            sent.messages.push((head, body));
+            sent.messages.push((message.head, message.body));
             from = message.next;
         }
         sent
@@ -118,6 +114,28 @@ async fn receipt(session: &Session, position: Position) -> Option<Receipt> {
         }
         receipts.changed().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_target_delays_a_sync_until_a_request_a_time_or_a_length() {
+    let mut waited = Vec::new();
+    for (length, is_requested) in [(5_000, false), (5_000, true), (1_100_000, false)] {
+        let (active, target) = (Board::with(&[]).await, Board::with(&[]).await);
+        let inboxes = Inboxes::new(target.stores.clone());
+        let (session, _) = open(&inboxes).await;
+        let sent =
+            active.save(&[("db", &random_bytes(1, length))], None, Governor::default()).await;
+        for (head, body) in sent.messages {
+            assert!(session.post(Records { may_delay_sync: true, ..head }, body));
+        }
+
+        let mut receipts = session.receipt.subscribe();
+        let first = *receipts.wait_for(|it| it.written == Some(sent.end)).await.unwrap();
+        waited.push(first.synced == Some(Position::of(BASE)));
+        assert!(!is_requested || session.post(Records::sync_request(), Vec::new()));
+        assert!(receipt(&session, sent.end).await.is_some());
+    }
+    assert_eq!(waited, [true, true, false]);
 }
 
 /// Words that compress better at a higher level.

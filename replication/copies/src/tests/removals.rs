@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, usize, &str)] = &[
     ("mesh/containers/src/probe.rs", 2, "files of the test container"),
     ("mesh/containers/src/root.rs", 1, "after `Volumes::set_aside`"),
     ("mesh/containers/src/volumes.rs", 1, "an incomplete new volume"),
+    ("mesh/shim/src/file_server.rs", 1, "records of an ended log in memory"),
     ("mesh/shim/src/run_folder.rs", 1, "sockets"),
     ("mesh/src/board/revisions.rs", 1, "revisions of removed services"),
     ("replication/copies/src/folder/links.rs", 1, "a marker"),
@@ -106,7 +107,11 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("replication/copies/src/folder/links.rs", 1, "a marker"),
     ("replication/copies/src/site.rs", 1, "a store moves into `Aside`"),
     ("replication/copies/src/worker/preserve.rs", 2, "moves into `Aside`; a link"),
-    ("replication/copies/src/worker/preserve/volume.rs", 1, "links in a store that is set aside"),
+    (
+        "replication/copies/src/worker/preserve/removal.rs",
+        4,
+        "its note; links in a store that is set aside",
+    ),
     ("replication/copies/src/manifests.rs", 3, "the store moves; a damaged store gets a new name"),
     (
         "replication/copies/src/in_place/open.rs",

@@ -107,7 +107,7 @@ mod tests {
         let mut journal = Journal::new(Writer::new(&folder).unwrap(), Duration::ZERO).unwrap();
         journal.cut(id(1));
         let [logged, bypassed] = [0, 1].map(|inode| {
-            journal.allow_bypass(inode == 1);
+            journal.set_in_place(inode == 1);
             journal.before_append(BUCKET_BYTES, BUCKET_BYTES);
             journal.append(&Change::Write {
                 path: b"a",

@@ -146,6 +146,8 @@ impl Tree {
 
         let old = Status::of(&fd)?.size;
         self.before_change(id, &fd, old, old.min(size)..old.max(size))?;
+        let old_bytes = self.guard.old_bytes(self.inode_map.inode(id), old);
+        self.journal.count_removed(old_bytes.saturating_sub(size));
 
         match retry_on_intr(|| rustix::fs::ftruncate(&fd, size)) {
             // The call was refused, so there is nothing to log.

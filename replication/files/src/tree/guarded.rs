@@ -17,7 +17,7 @@ impl Tree {
     /// Begins the segment of a state, whose bytes the guard protects from now on.
     pub(crate) fn cut(&mut self, id: CkptId) {
         self.guard.cut();
-        self.journal.allow_bypass(self.guard.is_on());
+        self.journal.set_in_place(self.guard.is_on());
         self.journal.cut(id);
     }
 
@@ -136,6 +136,7 @@ impl Tree {
 
         // The guard's link keeps the file. For the service, it must look removed.
         act().inspect_err(|_| self.guard.removal_failed(status.inode))?;
+        self.journal.count_removed(status.size);
         if self.nodes.kind(id).is_some() {
             self.only_in_guard.insert(id);
         }

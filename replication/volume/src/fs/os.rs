@@ -76,6 +76,12 @@ impl OsFs {
         })
     }
 
+    /// As [`OsFs::plain`], for a scan that must not change the folder. It reads the time in the folder `scratch`.
+    pub(crate) fn to_scan(folder: Folder, scratch: &Path) -> io::Result<Self> {
+        let limbo = Folder::open(scratch)?.open_itself()?;
+        Ok(Self { limbo, ..Self::plain(folder, RestoreOptions::default())? })
+    }
+
     fn split<'a>(&'a self, at: &'a Spot) -> (&'a Folder, &'a Path) {
         (&self.roots[at.area as usize], Path::new(OsStr::from_bytes(&at.path)))
     }

@@ -7,28 +7,32 @@ mod read_only;
 #[cfg(test)]
 mod tests;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hedgerow_replication::log::Touched;
 use hedgerow_replication::path::PATH_BYTES_MAX;
-use hedgerow_replication::vfs::Vfs;
+use hedgerow_replication::vfs::{OsVfs, Vfs};
 use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_sys::beneath::Folder;
 
 use self::read_only::ReadOnly;
-use super::{Chunk, Record, Slot, file, spot};
+use super::ingest::hot_extents;
+use super::{Chunk, HotList, Record, Slot, file, spot};
 use crate::delta::States;
 use crate::follow::Tail;
+use crate::fs::OsFs;
 use crate::guard::{self, EXTENT, Extent, Generation};
 use crate::packs::Packs;
-use crate::scan::Inodes;
+use crate::scan::{Inodes, Scan, scan};
 use crate::state::{Number, View};
 use crate::tree::{Keys, Root, Trees};
 use crate::{Error, Result};
@@ -49,6 +53,15 @@ pub struct Offline {
     /// The files that are not where the head has them, with their paths in the folder or in limbo.
     moved: BTreeMap<Number, PathBuf>,
     last: Option<(Number, File)>,
+}
+
+/// A running service whose changes are delayed, for [`Offline::with_folder`].
+#[doc(hidden)]
+pub struct Held {
+    /// Its changes since the kept state. None: only the times of its files tell them.
+    pub touched: Option<Touched>,
+    /// Lets it continue. Fails if the delay has ended before.
+    pub release: Box<dyn FnOnce() -> io::Result<()>>,
 }
 
 /// One commit.
@@ -101,8 +114,7 @@ impl Offline {
         let base =
             self.kept().get(&id).ok_or_else(|| Error::invalid(format!("{id} is not kept")))?;
         let trees = Trees::open(scratch)?;
-        let rows = base.range(Keys::all()).map(|row| row.map(|(key, value)| (key, Some(value))));
-        let base = trees.apply(&Root::default(), rows)?;
+        let base = copy(base, &trees)?;
         Ok((trees, base))
     }
 
@@ -119,6 +131,61 @@ impl Offline {
         let state = tail.into_packs(&mut |state, slot| self.read(state, slot), &mut packs)?;
         self.logged = Some(packs);
         Ok(state)
+    }
+
+    /// As [`Offline::with_tail`], but the changes since the state `id` are read from the live folder.
+    ///
+    /// `hold` delays the changes of a running service, and tells what has changed if it knows that. It returns None if no
+    /// file server runs.
+    #[doc(hidden)]
+    pub fn with_folder(
+        &mut self,
+        id: CkptId,
+        scratch: &Path,
+        hold: impl FnOnce() -> io::Result<Option<Held>>,
+    ) -> Result<Root> {
+        let Record { head, inodes, kept, .. } = &self.first.record;
+        let base = kept.get(&id).ok_or_else(|| Error::invalid(format!("{id} is not kept")))?;
+        let folder = self.folder.as_ref().ok_or_else(|| Error::invalid("its folder is missing"))?;
+        let fs = OsFs::to_scan(folder.folder("")?, scratch)?;
+
+        let vfs = Arc::new(OsVfs::new(scratch)?);
+        let trees = Trees::open(vfs.clone())?;
+        let (head, inodes) = (copy(head, &trees)?, copy(inodes, &trees)?);
+        let packs = RefCell::new(Packs::open(vfs, trees.edit(&Root::default()))?);
+
+        // The guard protects only the chunks of the kept state.
+        let on_chunk = |_, slot: Slot, chunk: &ChunkId, bytes: &[u8]| {
+            let is_kept = base.chunk(slot.number, slot.index)? == Some(*chunk);
+            if is_kept { Ok(()) } else { packs.borrow_mut().put(chunk, bytes) }
+        };
+        let held = hold()?;
+
+        // Other files with their old times are not read, so damage in them keeps its right hash.
+        let hot = if held.is_some() { Some(Vec::new()) } else { self.hot_list()? };
+        let options = Scan {
+            touched: held.as_ref().and_then(|held| held.touched.as_ref()),
+            hot: hot.as_deref().unwrap_or_default(),
+            full: hot.is_none(),
+            by_name: false,
+            on_chunk: &on_chunk,
+            ..Scan::default()
+        };
+        let state = scan(&trees, &fs, &head, &inodes, &options)?.state;
+
+        held.map_or(Ok(()), |held| (held.release)())?;
+        self.logged = Some(packs.into_inner());
+        Ok(state)
+    }
+
+    /// What a power cut may have changed without new times. None: anything.
+    fn hot_list(&self) -> Result<Option<HotList>> {
+        let Some((extents, false)) = hot_extents(&self.guard)? else { return Ok(None) };
+        let mut list = Vec::new();
+        for extent in extents {
+            list.extend(self.first.inodes.number(extent.inode)?.map(|it| (it, extent.bytes())));
+        }
+        Ok(Some(list))
     }
 
     /// A verified chunk of a kept state, or of the last result of [`Offline::with_tail`]. A hole gives zeros.
@@ -280,6 +347,12 @@ pub(super) fn read_commit(index: &Path) -> Result<(Trees, Record)> {
         }
     };
     Record::decode(&trees.committed()).map(|record| (trees, record))
+}
+
+/// The same rows in another index.
+fn copy(root: &Root, into: &Trees) -> Result<Root> {
+    let rows = root.range(Keys::all()).map(|row| row.map(|(key, value)| (key, Some(value))));
+    into.apply(&Root::default(), rows)
 }
 
 fn read_in(file: &File, chunk: &Chunk) -> Option<Vec<u8>> {

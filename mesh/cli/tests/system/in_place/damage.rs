@@ -198,7 +198,11 @@ fn take_over_with_damaged_log(report: &str, damage: impl FnOnce(&Path, u64)) {
 }
 
 /// The segment of a board's received log that has these bytes, and their offset.
-fn find_in_log(cluster: &Cluster, board: usize, wanted: &[u8]) -> Option<(PathBuf, u64)> {
+pub(super) fn find_in_log(
+    cluster: &Cluster,
+    board: usize,
+    wanted: &[u8],
+) -> Option<(PathBuf, u64)> {
     let inbox = cluster.boards[board].home.join("copies/notes.0/.log/inbox");
     fs::read_dir(inbox).unwrap().flatten().find_map(|segment| {
         let bytes = fs::read(segment.path()).ok()?;

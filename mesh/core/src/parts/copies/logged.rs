@@ -6,8 +6,9 @@ use core::time::Duration;
 use crate::base::machine::Time;
 use crate::state::hosting::HostedLog;
 
-/// The shortest time between two timed captures while all targets follow the log.
-const FOLLOWED_INTERVAL: Duration = Duration::from_secs(60);
+/// The shortest time between two timed captures while all targets follow the log. Each state writes the changed chunks
+/// again on both boards, so frequent ones wear out SD cards. The ledger asks for an earlier state when the log is long.
+const FOLLOWED_INTERVAL: Duration = Duration::from_secs(3600);
 /// The delay before the log gets another capture. The driver needs a moment to report that the last one was enough.
 const REPAIR_BACKOFF: Duration = Duration::from_millis(500);
 /// The maximum backoff exponent for a log that breaks repeatedly.

@@ -33,7 +33,7 @@ fn due(copies: &Copies) -> Option<Time> {
 fn captures_are_rare_only_while_all_targets_follow_the_log() {
     let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
-    assert_eq!(due(&copies), Some(at(60_000)));
+    assert_eq!(due(&copies), Some(at(3_600_000)));
     copies.on_hosting(&mut board.ctx(30), kv(), with(&hosting, HostedLog::default()));
     assert_eq!(due(&copies), Some(at(1_000)));
 }
@@ -73,13 +73,13 @@ fn a_broken_log_gets_a_new_state_at_once_and_a_pause_after_a_failure() {
 fn a_capture_that_began_before_a_board_was_needed_proves_nothing() {
     let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
-    copies.handle_timeout(&mut board.ctx(60_000));
+    copies.handle_timeout(&mut board.ctx(3_600_000));
     let early = captures_and_offers(&mut board).0[0];
     let need = FsyncNeed::Boards(List::capped(hosting.targets.clone()));
     let log = HostedLog { need, catch_up: Some(7), is_followed: true, ..HostedLog::default() };
-    copies.on_hosting(&mut board.ctx(60_005), kv(), with(&hosting, log));
+    copies.on_hosting(&mut board.ctx(3_600_005), kv(), with(&hosting, log));
     assert!(matches!(board.effects()[..], [Effect::Fsyncs { .. }]));
-    copies.on_captured(&mut board.ctx(60_010), &kv(), early, Ok(Capture::default()));
+    copies.on_captured(&mut board.ctx(3_600_010), &kv(), early, Ok(Capture::default()));
     let next = captures_and_offers(&mut board).0[0];
     let unchanged = Capture { unchanged: true, ..Capture::default() };
     let is_proof = |notice: &Notice| matches!(notice, Notice::Proof(..));

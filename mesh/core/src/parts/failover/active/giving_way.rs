@@ -160,6 +160,11 @@ impl Assignment {
         }
     }
 
+    /// When the standby has last had nearly the whole log.
+    pub(crate) fn followed_at(&self) -> Option<Time> {
+        self.giving_way.followed_at
+    }
+
     /// Whether the copies have worked until shortly before the fault.
     fn has_recent_copy(&self, spec: &ServiceSpec) -> bool {
         let GivingWay { wrote_at, followed_at, .. } = self.giving_way;
