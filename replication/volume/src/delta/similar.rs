@@ -58,7 +58,7 @@ impl Search {
 
     /// The old file with the same name, or else a neighbour with similar content.
     ///
-    /// It reads up to two chunks of each of [`PROBES_MAX`] files.
+    /// It reads up to two chunks of each of `PROBES_MAX` files.
     pub fn similar_file(
         &mut self,
         states: &mut dyn States,
