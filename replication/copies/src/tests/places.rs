@@ -258,6 +258,24 @@ async fn a_removal_that_was_interrupted_before_its_first_rename_leaves_the_store
     assert_eq!((held.len(), orders(&home.state())), (1, "new".to_owned()));
 }
 
+#[tokio::test]
+async fn a_removal_without_its_note_moves_nothing_if_states_are_to_stay() {
+    for keeps_store in [true, false] {
+        let board = Board::after_run(SMALL).await;
+        fs::create_dir_all(private(&board.home).with_file_name("removal/in-the-way")).unwrap();
+        let was_moved = on(&board.queue, move |worker| {
+            let (store, mut was_moved) = (keeps_store.then(|| Why::new("states", "wanted")), false);
+            let retired = worker.retire_volume(Some("state"), store, |_| {
+                was_moved = true;
+                Ok(())
+            });
+            assert_eq!(retired.is_err(), keeps_store);
+            was_moved
+        });
+        assert_eq!(was_moved.await, !keeps_store);
+    }
+}
+
 /// Ends the agent in a removal, after it has moved the folder `moved` away.
 async fn interrupt_removal(
     board: Board,

@@ -44,6 +44,12 @@ impl Volume {
         })
     }
 
+    /// On a full disk, frees the space that the volume has reserved. The next commit reserves it again, if it fits.
+    #[doc(hidden)]
+    pub fn release_reserve(&mut self) {
+        self.reserve.release_if_full(&*self.fs);
+    }
+
     /// Stops keeping these states, also on a full disk. Their removed files go at once, their undo when it is worth a
     /// collection. Each costs its difference to the next state.
     pub fn drop_states(&mut self, ids: &[CkptId]) -> Result<()> {

@@ -83,6 +83,11 @@ impl StoreWorker {
         let _meter = self.site.meter(Phase::SetAside);
         let (path, folder) = (home(self.site.folder()), self.folder_of_volume(state));
         let home = Folder::open(&path).map_err(failed(&path))?;
+        // On a full disk, the links and the note need that space.
+        if let Ok(volume) = self.storage.volume() {
+            volume.release_reserve();
+        }
+
         // The kept states need the files that `take` moves away, so the store gets hard links to them.
         if store.is_some() {
             let linked = Folder::open(&folder).and_then(|from| link_tree(&from, &home, LINKED));
@@ -91,10 +96,13 @@ impl StoreWorker {
 
         let newest = self.storage.stored_states()?.pop();
         let removal = Removal { state: state.map(str::to_owned), newest, store };
-        // A removal must also work on a full disk.
         let json = serde_json::to_vec(&removal).expect("it has no map");
         #[expect(clippy::disallowed_methods, reason = "no service can reach a store")]
-        let _ = write_durably(&path.join(NOTE), &json);
+        let noted = write_durably(&path.join(NOTE), &json);
+        // Without the note, a power cut would cost the states. A store that is deleted has none to lose.
+        if removal.store.is_some() {
+            noted.map_err(failed(&path))?;
+        }
 
         self.storage.in_place().close_volume();
         take(self).inspect_err(|_| drop(home.remove_file(NOTE)))?;
