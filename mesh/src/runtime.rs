@@ -139,6 +139,8 @@ pub(crate) struct Start {
     pub(crate) taken_over: bool,
     /// Whether a stored state is continued with the write log that this board has received.
     pub(crate) replays_log: bool,
+    /// Whether the folder in which this board has captured that state takes its place.
+    pub(crate) continues_folder: bool,
     /// The run of a job. None: it is not a job, or is only prepared.
     pub(crate) turn: Option<Turn>,
 }
@@ -300,10 +302,19 @@ impl Workloads {
             replaces,
             taken_over,
             replays_log,
+            continues_folder,
             turn,
         } = start;
         let (stores, log) = (self.store_workers.clone(), self.store_workers.log_folder(&instance));
-        let state = State::Chosen { stores, epoch, begin, taken_over, replays_log, version };
+        let state = State::Chosen {
+            stores,
+            epoch,
+            begin,
+            taken_over,
+            replays_log,
+            continues_folder,
+            version,
+        };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
         let workers = self.workers.clone();
         let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks };

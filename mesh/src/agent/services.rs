@@ -352,6 +352,7 @@ impl Services {
                     replaces: node.tried_against(&instance).cloned(),
                     taken_over: node.was_taken_over(&instance),
                     replays_log: node.replays_log(&instance),
+                    continues_folder: node.continues_folder(&instance),
                     instance,
                     epoch,
                     until,

@@ -29,6 +29,7 @@ pub(super) enum State {
         )]
         taken_over: bool,
         replays_log: bool,
+        continues_folder: bool,
         version: NextVersion,
     },
     /// The state is in the folder already, and no store knows about the run.
@@ -85,7 +86,7 @@ impl State {
             }
             return Ok(());
         };
-        let Self::Chosen { epoch, begin, replays_log, version, .. } = self else {
+        let Self::Chosen { epoch, begin, replays_log, continues_folder, version, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
 
@@ -94,9 +95,9 @@ impl State {
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
             let _meter = worker.site.meter(Phase::Prepare);
-            worker.replays_log = replays_log;
+            (worker.replays_log, worker.continues_folder) = (replays_log, continues_folder);
             let begun = undo::begin(worker, (&folder, &state), (epoch, begin), version);
-            worker.replays_log = false;
+            (worker.replays_log, worker.continues_folder) = (false, false);
             let begun = begun.and_then(|begun| match begun {
                 Begun::Ready => worker.leave_image(&state).map(|()| begun),
                 _ => Ok(begun),

@@ -32,6 +32,8 @@ pub struct StoreWorker {
     pub images: Images,
     /// Whether the next start from a stored state continues with the write log behind that state.
     pub replays_log: bool,
+    /// Whether that start keeps the state folder, if this board has captured the state from it.
+    pub continues_folder: bool,
     /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
     pub continued_by: Option<Epoch>,
     /// The state with which the present epoch has begun, as of the last fetch or sweep.
@@ -58,6 +60,7 @@ impl StoreWorker {
             images: Images::new(site.clone()),
             site,
             replays_log: false,
+            continues_folder: false,
             continued_by: None,
             base: None,
             is_not_ready: false,

@@ -66,6 +66,48 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
     until_both_have(&cluster, &old);
 }
 
+#[test]
+fn a_former_active_that_takes_its_service_back_has_its_last_fsyncs() {
+    let Some((mut cluster, first, second)) = with_fsync_after_state() else { return };
+    cluster.cut_power(first);
+    fs::remove_file(cluster.boards[second].home.join(PRIVATE).join("data")).unwrap();
+    until("the standby has the service", || {
+        service(&cluster.boards[second])["active"] == second.to_string().as_str()
+    });
+    cluster.up(first);
+    until_continues_with_fsync(&cluster, first);
+}
+
+#[test]
+fn so_has_one_from_which_the_service_is_recovered() {
+    let Some((mut cluster, first, second)) = with_fsync_after_state() else { return };
+    cluster.cut_power(first);
+    until_runs_on(&cluster, second);
+    cluster.cut_power(second);
+    cluster.up(first);
+    let recover = ["recover", "notes", "--from", &first.to_string(), "--force"];
+    until("it is recovered", || cluster.boards[0].try_json(&recover).code == Some(0));
+    cluster.up(second);
+    until_continues_with_fsync(&cluster, first);
+}
+
+/// A cluster, its active and its standby. Only the log and the active's folder have the last write.
+fn with_fsync_after_state() -> Option<(Cluster, usize, usize)> {
+    let cluster = with_notes(DEFAULT)?;
+    let (active, standby) = protected(&cluster);
+    write(&cluster, active, "echo old | tee word > data; sync word data");
+    checkpoint(&cluster.boards[0]);
+    write(&cluster, active, "echo new > word; sync word");
+    Some((cluster, active, standby))
+}
+
+fn until_continues_with_fsync(cluster: &Cluster, board: usize) {
+    until_runs_on(cluster, board);
+    let live = live_folder(cluster, board);
+    assert_eq!(fs::read(live.join("word")).unwrap(), b"new\n");
+    until_both_have(cluster, &content(&live));
+}
+
 fn until_runs_on(cluster: &Cluster, board: usize) {
     until("the standby has taken over", || {
         let row = service(&cluster.boards[board]);

@@ -28,6 +28,16 @@ impl Node {
         self.failover.assignment(instance).is_some_and(|it| it.replays_log(&self.holdings))
     }
 
+    /// Whether a start from a state that this board has captured continues in the folder of that run, which has the later
+    /// fsyncs. This happens after a recovery from a former active, and when one takes its instance back.
+    #[doc(hidden)]
+    pub fn continues_folder(&self, instance: &Instance) -> bool {
+        let row = self.directory.newest().and_then(|newest| newest.table.row(instance));
+        row.filter(|row| row.active == self.me.id()).is_some_and(|row| {
+            self.specs.get(&row.spec).is_some_and(|spec| self.failover.continues_folder(row, spec))
+        })
+    }
+
     /// The age of the newest copy on another board. The write log on that board counts as part of the copy.
     pub(super) fn copy_age_ms(&self, now: Time, instance: &Instance) -> Option<u64> {
         let state = self.stored_copy_age(now, instance).map(|age| age.as_millis() as u64);

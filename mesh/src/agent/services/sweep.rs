@@ -65,7 +65,7 @@ pub(super) struct Sweep {
     workers: Workers,
     /// The epoch of each instance.
     pub(super) epochs: BTreeMap<Instance, Epoch>,
-    /// The instances that begin here with a given state. Their start sets the folder aside, after it has kept an undo state.
+    /// The instances that begin here with a given state, or in their own folder. Only their start may set the folder aside.
     starting: Vec<Instance>,
     /// The instances whose active is another board, each with the state from which its epoch has begun.
     elsewhere: BTreeMap<Instance, CheckpointId>,
@@ -186,7 +186,8 @@ impl Sweeper {
     fn before_change(&self, instance: &Instance, node: &Node) {
         let Some((epoch, base)) = node.goes_back(instance) else { return };
         self.schedule_sweep();
-        self.put(instance, move |worker| worker.before_restore(epoch, base));
+        let continues_folder = node.continues_folder(instance);
+        self.put(instance, move |worker| worker.before_restore(epoch, base, continues_folder));
     }
 
     /// Tells the store whether the state folder and the copy may be replaced. The node fetches only after it has compared its
@@ -261,6 +262,8 @@ impl Sweeper {
     /// None until a master has informed this board which services there are.
     pub(super) fn sweep(&self, node: &Node) -> Option<Sweep> {
         let table = table_of(node)?;
+        let waits_for_upload =
+            |row: &Row| row.active == node.id() && row.base.is_given() && !row.retiring;
         Some(Sweep {
             home: self.home.clone(),
             stores: self.stores.clone(),
@@ -269,7 +272,7 @@ impl Sweeper {
             starting: table
                 .rows
                 .iter()
-                .filter(|row| row.active == node.id() && row.base.is_given() && !row.retiring)
+                .filter(|row| waits_for_upload(row) || node.continues_folder(&row.instance()))
                 .map(|row| row.instance())
                 .collect(),
             elsewhere: table

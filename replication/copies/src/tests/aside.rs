@@ -105,7 +105,7 @@ async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
     // A folder cannot be opened as a segment.
     fs::create_dir_all(inbox.join("3.1")).unwrap();
     fs::write(inbox.join("3.2"), "synced").unwrap();
-    on(&queue, |worker| worker.before_restore(Epoch(4), id(2, 1))).await.unwrap();
+    on(&queue, |worker| worker.before_restore(Epoch(4), id(2, 1), false)).await.unwrap();
     assert_eq!(set_aside(&home, "restored"), ["old"]);
     let kept = entries(&home.0).into_iter().find(|it| it.note.why.reason == "write-log").unwrap();
     assert_eq!(fs::read_to_string(kept.path().join("3.2")).unwrap(), "synced");
@@ -163,7 +163,7 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     fs::create_dir(mounted.state().join(LOST_AND_FOUND)).unwrap();
     for (home, disk) in [(&linked, disk.0.clone()), (&mounted, mounted.state())] {
         let (_stores, queue) = with_newer_folder(home).await;
-        on(&queue, |worker| worker.before_restore(Epoch(4), id(3, 1))).await.unwrap();
+        on(&queue, |worker| worker.before_restore(Epoch(4), id(3, 1), false)).await.unwrap();
         assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
         removed(&queue).await;
         assert_eq!(begin(&queue, &home.service(), 101, FRESH).await, Begun::Ready);

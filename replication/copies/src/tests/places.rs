@@ -10,7 +10,7 @@ use hedgerow_volume::volume::Slot;
 use super::*;
 use crate::aside::{Entry, Why, entries};
 use crate::damage::Replay;
-use crate::folder::links;
+use crate::folder::{EpochMarker, links};
 use crate::kept::undo_list::DAY_S;
 use crate::offline::open_volume;
 use crate::queue::{Queue, StoreWorkers};
@@ -143,6 +143,33 @@ async fn a_takeover_has_the_tail_and_the_base_stays() {
     on(&board.queue, |worker| worker.replays_log = false).await;
     board.start(6).await;
     assert!(board.has_photo(&board.home.state()));
+}
+
+#[tokio::test]
+async fn a_former_active_continues_in_its_folder_unless_its_writes_are_superseded() {
+    for (note, expected) in [(None, "new"), (Some(Superseded::Unpassed), "old")] {
+        let board = Board::new(SMALL).await;
+        board.start(3).await;
+        on(&board.queue, |worker| worker.storage.before_change(Path::new("orders"))).await.unwrap();
+        fs::write(board.home.state().join("orders"), "new").unwrap();
+        let service = board.home.service();
+        note.iter().for_each(|note| note.note(&service, Epoch(3)).unwrap());
+
+        on(&board.queue, |worker| {
+            worker.continues_folder = true;
+            worker.before_restore(Epoch(5), id(3, 1), true).unwrap();
+        })
+        .await;
+        // The second start comes after a power cut.
+        for _ in 0..2 {
+            assert_eq!(begin(&board.queue, &service, 5, Begin::From(id(3, 1))).await, Begun::Ready);
+            assert_eq!(orders(&board.home.state()), expected);
+            let mark = EpochMarker::read(&service).unwrap().unwrap();
+            assert!(mark.epoch == Epoch(5) && !mark.lost_power());
+            EpochMarker { boot: "earlier".to_owned(), ..mark }.write(&service).unwrap();
+        }
+        assert_eq!(set_aside(&board.home, "restored").len(), usize::from(note.is_some()));
+    }
 }
 
 #[tokio::test]

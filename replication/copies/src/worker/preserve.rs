@@ -122,8 +122,13 @@ impl StoreWorker {
     }
 
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
-    /// newer than `base`.
-    pub fn before_restore(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
+    /// newer than `base`, unless the service [continues with it](Self::continues_folder).
+    pub fn before_restore(
+        &mut self,
+        epoch: Epoch,
+        base: CheckpointId,
+        continues_folder: bool,
+    ) -> Result<(), FolderError> {
         let service = self.site.service.clone();
         let last_run = EpochMarker::read(&service)?.map(|mark| mark.epoch);
         if last_run >= Some(epoch) {
@@ -134,7 +139,8 @@ impl StoreWorker {
         if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
             self.since = Some(epoch);
         }
-        if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch) {
+        let stays = continues_folder && self.has_folder_after(base, epoch).unwrap_or(false);
+        if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch && !stays) {
             Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
 
@@ -147,6 +153,24 @@ impl StoreWorker {
             }
             None => Ok(()),
         }
+    }
+
+    /// Whether a start of `epoch` from the state `id` continues in the state folder instead.
+    pub(super) fn keeps_folder(&self, id: CheckpointId, epoch: Epoch) -> Result<bool, FolderError> {
+        Ok(self.continues_folder && self.has_folder_after(id, epoch)?)
+    }
+
+    /// Whether the state folder has the state `id` and the writes after it.
+    fn has_folder_after(&self, id: CheckpointId, epoch: Epoch) -> Result<bool, FolderError> {
+        let service = &self.site.service;
+        let is_of_run = |mark: &EpochMarker| mark.epoch == id.epoch || mark.epoch == epoch;
+        let Some(mark) = EpochMarker::read(service)?.filter(is_of_run) else { return Ok(false) };
+
+        let mut notes =
+            Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
+        let is_superseded = notes.any(|note| note.recorded_epoch(service) >= Some(mark.epoch));
+        let found = StateFolder::find(service, &mark.state)?;
+        Ok(!is_superseded && found.identify() == FolderMatch::Same && !is_empty(found.path()))
     }
 
     /// Sets the folder aside if it has superseded writes of an epoch before this one. The service must not run.

@@ -41,7 +41,7 @@ pub fn begin(
     begin: Begin,
 ) -> Result<Begun, FolderError> {
     let link = service.join(state);
-    let mark = marker_for(service, epoch, begin)?;
+    let mark = marker_for(worker, service, epoch, begin)?;
     // The folder was prepared for this epoch before, so this is a restart.
     let has_begun_epoch = mark.as_ref().is_some_and(|mark| mark.epoch == epoch);
     if let Some(why) = make_reachable(worker, service, state, begin, has_begun_epoch)? {
@@ -78,12 +78,14 @@ pub fn begin(
             put_in_place(worker, id, (service, state), folder)?;
         }
         // No stored state is to replace the folder. It stays, and its marker gets the present boot below.
-        (Begin::GoOn { .. }, true, true) if lost_power => {}
+        (Begin::GoOn { .. } | Begin::From(_), true, true) if lost_power => {}
         // A plain restart. The folder may have newer writes than any stored state, and its marker is valid.
         (Begin::GoOn { .. } | Begin::From(_), true, true) => {
             remember_disk(service, state)?;
             return Ok(Begun::Ready);
         }
+        // Only the folder has the fsyncs after that state (rule `base-lacks-the-tail`).
+        (Begin::From(id), _, true) if worker.keeps_folder(id, epoch)? => {}
         // The service must resume, but no folder of this epoch is here.
         (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
         // The first start of this epoch here: the stored state replaces the folder.
@@ -135,14 +137,17 @@ pub fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
 }
 
 /// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by
-/// then. That marker is removed, so that the folder is set aside.
+/// then. That marker is removed, so that the folder is set aside, unless the start keeps it anyway.
 fn marker_for(
+    worker: &StoreWorker,
     service: &Path,
     epoch: Epoch,
     begin: Begin,
 ) -> Result<Option<EpochMarker>, FolderError> {
     match (EpochMarker::read(service)?, begin) {
-        (Some(mark), Begin::From(_)) if mark.epoch == epoch && mark.lost_power() => {
+        (Some(mark), Begin::From(id))
+            if mark.epoch == epoch && mark.lost_power() && !worker.keeps_folder(id, epoch)? =>
+        {
             forget(service, MARK).map(|()| None)
         }
         (mark, _) => Ok(mark),

@@ -194,7 +194,7 @@ impl Failover {
         self.record_split(ctx, &instance);
         let is_new_epoch = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let is_recovered = self.recoveries.has_led_to(&row);
-        if is_new_epoch && is_recovered {
+        if is_new_epoch && is_recovered && !row.is_taken_over() {
             record_recovery(ctx, &row);
         }
 

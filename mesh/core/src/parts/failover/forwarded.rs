@@ -96,7 +96,7 @@ impl Failover {
                 let stateless = spec.state.is_none();
                 let newest = ctx.holdings.own(&instance).next_back();
                 match newest.or(stateless.then(CheckpointId::default)) {
-                    Some(base) if self.recoveries.record_order(ctx, &row) => {
+                    Some(base) if self.recoveries.record(ctx, &row) => {
                         self.claim(ctx, snapshot, &row, Claimed::Recover(base));
                     }
                     Some(_) => {}

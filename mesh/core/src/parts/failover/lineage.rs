@@ -8,6 +8,7 @@ use core::time::Duration;
 use super::Failover;
 use super::active::Assignment;
 use super::active::proof::Proof;
+use super::recoveries::relies_on_fsyncs;
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::lineage::{Position, Preserve};
@@ -203,14 +204,29 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
     is_outdated
 }
 
-/// This board takes `row` over with the state `from`. If it takes the instance back with a state of its own, only its
-/// folder has the later fsyncs (rule `base-lacks-the-tail`).
-pub(super) fn keep_folder_with_tail(ctx: &mut CallContext<'_>, row: &Row, from: CheckpointId) {
-    let has_log = ctx.specs.get(&row.spec).is_none_or(|spec| spec.fsync().is_some());
-    let Some(lineage) = ctx.holdings.lineages.get_mut(&row.instance()) else { return };
-    let is_own = from.epoch == row.previous && lineage.note.captured.epoch == row.previous;
-    if has_log && row.lost && row.is_taken_over() && is_own {
-        lineage.note.preserve.get_or_insert(Preserve::NewerFolder(row.previous));
+impl Failover {
+    /// This board is about to take `row` over with the state `from`. If it takes the instance back with a state of its own,
+    /// only its folder has the later fsyncs (rule `base-lacks-the-tail`). Returns whether the claim may be sent.
+    pub(super) fn keep_folder_with_tail(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        row: &Row,
+        from: CheckpointId,
+    ) -> bool {
+        let spec = ctx.specs.get(&row.spec);
+        let has_log = spec.is_none_or(|spec| spec.fsync().is_some());
+        let can_continue = spec.is_some_and(relies_on_fsyncs);
+        let Some(lineage) = ctx.holdings.lineages.get_mut(&row.instance()) else { return true };
+        let is_own = from.epoch == row.previous && lineage.note.captured.epoch == row.previous;
+        let takes_back = has_log && row.lost && row.is_taken_over() && is_own;
+
+        if takes_back && can_continue {
+            return self.recoveries.record(ctx, row);
+        }
+        if takes_back {
+            lineage.note.preserve.get_or_insert(Preserve::NewerFolder(row.previous));
+        }
+        true
     }
 }
 

@@ -1,7 +1,7 @@
-//! The instances that an operator recovers from this board.
+//! The instances that an operator recovers from this board, and those that it takes back from a successor.
 //!
-//! The placement table row after `recover --from` looks like the row after `restore`, but only a recovery replays the
-//! write log that follows the state. So the board must remember the order (rule `recovery-is-remembered`).
+//! The placement table row then looks like one after a `restore`, but the writes after the state must not be dropped.
+//! So the board must remember how it got the instance (rule `recovery-is-remembered`).
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::Instance;
+use crate::service::spec::{Commit, ServiceSpec};
 use crate::state::table::Row;
 
 #[derive(Debug, Default)]
@@ -24,9 +25,8 @@ struct Recovery {
 }
 
 impl Recoveries {
-    /// Records the order to recover this row. Returns whether the claim may be sent. If not, the master repeats the
-    /// order.
-    pub(super) fn record_order(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> bool {
+    /// Records that this board recovers the row. Returns whether the claim may be sent. If not, call it again later.
+    pub(super) fn record(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> bool {
         let (instance, epoch) = (row.instance(), row.next_epoch(row.generation));
         // Release 0.3.0 cannot read the record, and a board whose services have no log may be downgraded to that
         // release.
@@ -44,7 +44,7 @@ impl Recoveries {
     /// Whether a recovery from this board has led to the epoch of this row.
     pub(super) fn has_led_to(&self, row: &Row) -> bool {
         let has_epoch = self.0.get(&row.instance()).is_some_and(|it| it.epoch == row.epoch);
-        has_epoch && row.previous == Epoch::default()
+        has_epoch && (row.previous == Epoch::default() || row.is_taken_over())
     }
 
     pub(super) fn forget(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
@@ -66,7 +66,18 @@ impl Recoveries {
     }
 }
 
+/// Whether the folder of a service has all its confirmed writes, also after a power cut. A service that commits need
+/// not sync its files.
+pub(super) fn relies_on_fsyncs(spec: &ServiceSpec) -> bool {
+    spec.fsync().is_some() && spec.replicate.commit != Commit::Standby
+}
+
 impl Failover {
+    /// Whether the epoch of `row` continues in the folder in which this board has captured its base.
+    pub(crate) fn continues_folder(&self, row: &Row, spec: &ServiceSpec) -> bool {
+        self.recoveries.has_led_to(row) && relies_on_fsyncs(spec)
+    }
+
     /// Restores the recoveries from the journal. Call it before the assignments are restored.
     pub(crate) fn reload_recoveries(&mut self, epochs: BTreeMap<Instance, Epoch>) {
         let reload = |(instance, epoch)| (instance, Recovery { epoch, is_in_journal: true });

@@ -8,7 +8,7 @@ pub(super) mod ability;
 
 use core::time::Duration;
 
-use super::lineage::{keep_folder_with_tail, record_unready_takeover};
+use super::lineage::record_unready_takeover;
 use super::{AuthoritySnapshot, Failover, want_spec};
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
@@ -162,12 +162,11 @@ impl Failover {
         let is_first_claim = watch.asked.replace(ctx.now).is_none();
         if is_first_claim {
             ctx.event(Event::Takes { instance: instance.to_string(), epoch: row.epoch.0 });
-            keep_folder_with_tail(ctx, row, from);
             if !watch.was_ready {
                 record_unready_takeover(ctx, row);
             }
         }
-        Some(from)
+        self.keep_folder_with_tail(ctx, row, from).then_some(from)
     }
 
     /// Whether this board has asked to take an instance over, and may still get it.

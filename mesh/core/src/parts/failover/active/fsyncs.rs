@@ -51,7 +51,7 @@ pub(in crate::parts::failover) struct Log {
     fsync: Option<Fsync>,
     /// Whether the instance has had the log under this epoch. A stored state may then lack answered fsyncs.
     pub(in crate::parts::failover) is_used: bool,
-    /// Whether an operator has recovered the instance from this board.
+    /// Whether an operator has recovered the instance from this board, or this board has taken it back.
     pub(super) is_recovered: bool,
     report: LogReport,
     reported_at: Time,

@@ -8,7 +8,7 @@ use crate::interface::journal::{Durable, KnownAssignment};
 use crate::interface::lineage::Preserve;
 use crate::parts::failover::active::trial::Trial;
 use crate::service::order::{FsyncStatus, Pace, SignedOrder};
-use crate::service::spec::Fsync;
+use crate::service::spec::{Commit, Fsync};
 use crate::state::hosting::HostedLog;
 use crate::state::lineage::Fork;
 use crate::wire::WIRE_LOG;
@@ -388,22 +388,42 @@ fn a_fork_keeps_the_log_of_an_unready_board_if_fsyncs_are_strict() {
     }
 }
 
+/// This board has captured the state 2.40, and is the standby of an active that has lost its state.
+fn with_lost_successor(commit: Commit, released: bool) -> (Fixture, Row, ServiceSpec) {
+    let mut bench = Fixture::new();
+    let mut service = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+    (service.later.log, service.replicate.commit) = (Some(Fsync::Local), commit);
+    let run = order(1, Action::Run(Box::new(service.clone())));
+    let (spec, base) = (bench.test_board.specs.put(run).unwrap(), state(2, 40));
+    let row = Row { spec, previous: Epoch(2), base, ..row("kv", bench.one, Some(bench.me)) };
+    let row = Row { lost: true, ready: true, released, ..row };
+    bench.snapshot.master = Some(bench.two);
+    bench.test_board.holdings.put(&kv(), base);
+    bench.test_board.holdings.lineage(&kv()).unwrap().note.captured = base;
+    bench.learn_table(0, vec![row.clone()]);
+    (bench, row, service)
+}
+
 #[test]
-fn a_former_active_keeps_its_folder_if_its_successor_has_lost_the_tail() {
-    for (released, kept) in [(false, Some(Preserve::NewerFolder(Epoch(2)))), (true, None)] {
-        let mut bench = Fixture::new();
-        let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
-        spec.later.log = Some(Fsync::Standby);
-        let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
-        let (previous, base) = (Epoch(2), state(2, 40));
-        let row = Row { spec, previous, base, ..row("kv", bench.one, Some(bench.me)) };
-        bench.snapshot.master = Some(bench.two);
-        bench.test_board.holdings.put(&kv(), base);
-        bench.test_board.holdings.lineage(&kv()).unwrap().note.captured = base;
-        bench.learn_table(0, vec![Row { lost: true, ready: true, released, ..row }]);
-        assert!(claims(&mut bench, 10_000, Claimed::Take { from: base }));
-        assert_eq!(bench.test_board.holdings.lineages[&kv()].note.preserve, kept);
+fn a_former_active_continues_in_its_folder_if_its_successor_has_lost_the_tail() {
+    for released in [false, true] {
+        let (mut bench, row, service) = with_lost_successor(Commit::default(), released);
+        let is_claimed = claims(&mut bench, 10_000, Claimed::Take { from: row.base });
+        assert_eq!(is_claimed, released, "the record must be durable first");
+
+        let (epoch, previous) = (row.next_epoch(row.generation), row.epoch);
+        let next = Row { epoch, previous, active: bench.me, released: false, lost: false, ..row };
+        assert_eq!(bench.failover.continues_folder(&next, &service), !released);
+        assert_eq!(bench.test_board.holdings.lineages[&kv()].note.preserve, None);
     }
+}
+
+#[test]
+fn it_sets_that_folder_aside_if_the_service_commits() {
+    let (mut bench, row, _) = with_lost_successor(Commit::Standby, false);
+    assert!(claims(&mut bench, 10_000, Claimed::Take { from: row.base }));
+    let preserve = bench.test_board.holdings.lineages[&kv()].note.preserve;
+    assert_eq!(preserve, Some(Preserve::NewerFolder(Epoch(2))));
 }
 
 #[test]
