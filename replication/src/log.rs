@@ -18,9 +18,11 @@
 
 mod change;
 mod error;
+mod frames;
 mod inbox;
 #[doc(hidden)]
 pub mod memory;
+mod reader;
 mod record;
 mod replay;
 mod segment;
@@ -35,10 +37,12 @@ pub use self::change::{Change, NewEntry, Stamp};
 pub use self::error::LogError;
 pub use self::inbox::Inbox;
 #[doc(hidden)]
-pub use self::inbox::check_slice;
+pub use self::reader::{Checker, Reader};
 #[doc(hidden)]
 pub use self::record::{are_whole, changes_in};
 pub use self::replay::{Replayed, for_each_change, for_each_change_on, replay, replay_from};
+#[doc(hidden)]
+pub use self::segment::record_bytes;
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Ranges;
 pub use self::touched::Touched;

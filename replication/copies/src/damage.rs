@@ -7,7 +7,7 @@ pub(crate) mod confirmed;
 use std::fs;
 use std::path::Path;
 
-use hedgerow_replication::log::Replayed;
+use hedgerow_replication::log::{Position as LogPosition, Replayed, segments};
 use hedgerow_replication::store::{Slice, SliceStart};
 use hedgerow_replication::{ChunkId, Store};
 use hedgerow_sys::files::write_durably;
@@ -271,10 +271,12 @@ impl DamageLog<'_> {
     pub(crate) fn check_replay(&self, replayed: &Replayed, replay: Replay) {
         tracing::debug!(instance = %self.0.instance, ?replayed, "replayed the write log");
 
-        // A power cut can tear only records that were never confirmed.
-        let (end, confirmed) = (replayed.end, Confirmed::open(&self.0.log_folder()).position());
-        let lacks_confirmed =
-            confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
+        // A power cut can tear only records that were never confirmed. A segment begins only when all before it is durable.
+        let (end, log) = (replayed.end, self.0.log_folder());
+        let begun = segments(&log.inbox()).unwrap_or_default().into_iter();
+        let mut confirmed =
+            begun.map(|(id, _)| LogPosition::of(id)).chain(Confirmed::open(&log).position());
+        let lacks_confirmed = confirmed.any(|it| it.state.epoch == end.state.epoch && end < it);
         if replay == Replay::ForStart && lacks_confirmed {
             return self.record_lost_writes();
         }

@@ -14,20 +14,17 @@
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{Advice, fadvise};
-
 use super::error::io_err;
+use super::frames::{Encoder, Place};
 use super::record::{self, Record};
-use super::segment::{Segment, id_of, limit, unless_missing};
-use super::{Change, INBOX_BYTES_MAX, LogError, Position, RECORD_BYTES_MAX};
+use super::segment::{Segment, id_of, unless_missing};
+use super::{Change, INBOX_BYTES_MAX, LogError, Position};
 use crate::manifest::CkptId;
-use crate::vfs::{OsVfs, Vfs};
+use crate::vfs::{OsVfs, Vfs, VfsFile};
 
 /// Stores the log that the active board sends. Only one inbox may use a folder at a time.
 #[derive(Debug)]
@@ -38,6 +35,8 @@ pub struct Inbox {
     tail: Option<Tail>,
     /// The lengths of all other segments.
     closed: BTreeMap<CkptId, u64>,
+    /// Whether new segments are compressed.
+    compresses: bool,
     dropped_bytes: u64,
     failed: bool,
 }
@@ -45,7 +44,15 @@ pub struct Inbox {
 /// The segment that is being written.
 #[derive(Debug)]
 struct Tail {
-    segment: Segment,
+    id: CkptId,
+    file: Box<dyn VfsFile>,
+    file_bytes: u64,
+    /// The end of the records. Only zeros follow.
+    end: Place,
+    /// The records before this offset are durable.
+    synced: u64,
+    /// None: the segment is not compressed.
+    encoder: Option<Encoder>,
     unsynced_bytes: usize,
     /// Whether the file has grown since the last sync.
     has_grown: bool,
@@ -74,9 +81,24 @@ impl Inbox {
         let closed = files.filter_map(|file| Some((id_of(&file.name)?, file.len_bytes))).collect();
 
         let end = Position::of(newest);
-        let mut inbox = Self { disk, end, tail: None, closed, dropped_bytes: 0, failed: false };
+        let mut inbox = Self {
+            disk,
+            end,
+            tail: None,
+            closed,
+            compresses: false,
+            dropped_bytes: 0,
+            failed: false,
+        };
         inbox.enter(newest)?;
         Ok(inbox)
+    }
+
+    /// Compresses the segments that it begins from now on. [`read`](super::read) and release 0.4.0 cannot read those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compressed(self) -> Self {
+        Self { compresses: true, ..self }
     }
 
     /// The position after the last appended record. Only [`Inbox::sync`] returns the durable position.
@@ -178,12 +200,12 @@ impl Inbox {
     /// Moves to the segment of the state `id`, and then to the end of the contiguous records that the disk already has.
     fn enter(&mut self, mut id: CkptId) -> Result<(), LogError> {
         loop {
-            if let Some(Tail { segment, .. }) = self.tail.take() {
-                self.closed.insert(segment.id, segment.len_bytes);
+            if let Some(tail) = self.tail.take() {
+                self.closed.insert(tail.id, tail.file_bytes.max(tail.end.offset));
             }
             self.end = Position::of(id);
 
-            let Some(segment) = Segment::open(&*self.disk, id)? else { return Ok(()) };
+            let Some(mut segment) = Segment::open(&*self.disk, id)? else { return Ok(()) };
             self.closed.remove(&id);
             if segment.len_bytes == 0 {
                 // The name of an empty file may not be durable, so the next write creates it again.
@@ -191,9 +213,18 @@ impl Inbox {
             }
 
             let found = segment.scan(0, u64::MAX, |_, _| Ok::<_, LogError>(()))?;
-            let stray_bytes = segment.stray_bytes(found.offset)?;
-            let tail = self.tail.insert(Tail::new(segment));
-            tail.repair(found.offset, stray_bytes).map_err(io_err("repair", id))?;
+            let end = segment.place_of(found.offset)?;
+            if end.offset != found.offset {
+                let at = Position { state: id, offset: found.offset };
+                return Err(LogError::Damaged { at, why: "was stored with a wrong checksum" });
+            }
+
+            let stray_bytes = segment.stray_bytes(end.stored_at)?;
+            let encoder = segment.is_compressed().then(Encoder::new).transpose();
+            let encoder = encoder.map_err(io_err("open", id))?;
+            let tail =
+                Tail { file_bytes: segment.len_bytes, end, encoder, ..Tail::new(id, segment.file) };
+            self.tail.insert(tail).repair(stray_bytes).map_err(io_err("repair", id))?;
             self.dropped_bytes += stray_bytes;
             self.end.offset = found.offset;
 
@@ -215,18 +246,15 @@ impl Inbox {
                 // The name is durable before the first byte, so that only an empty file can be lost.
                 let file = self.disk.create(&id.to_string()).map_err(io_err("create", id))?;
                 self.disk.sync_folder("").map_err(io_err("create", id))?;
-                none.insert(Tail::new(Segment { id, file, len_bytes: 0 }))
+                none.insert(Tail::new(id, file))
             }
         };
 
-        // `repair` writes only so many bytes again, so no more may be unsynced.
-        for piece in bytes.chunks(UNSYNCED_BYTES_MAX) {
-            if tail.unsynced_bytes + piece.len() > UNSYNCED_BYTES_MAX {
-                tail.sync()?;
-            }
-            tail.write(self.end.offset, piece).map_err(io_err("write", id))?;
-            self.end = self.end.after(piece.len());
+        if self.compresses && tail.end.stored_at == 0 {
+            tail.encoder = Some(Encoder::new().map_err(io_err("create", id))?);
         }
+        tail.append(bytes)?;
+        self.end = self.end.after(bytes.len());
 
         // A later sync covers only the next segment.
         let Some(next) = next else { return Ok(()) };
@@ -237,54 +265,50 @@ impl Inbox {
     /// How many bytes may be appended.
     fn remaining_bytes(&self) -> u64 {
         let closed = self.closed.values().map(|len| FILE_BYTES_MIN.max(*len));
-        INBOX_BYTES_MAX.saturating_sub(closed.fold(self.end.offset, u64::saturating_add))
-    }
-}
-
-/// Reads a slice of the records in `folder` from the disk again, beside an open [`Inbox`] that has synced up to `end`.
-/// Returns where the next slice begins: `end`, after the last.
-///
-/// # Errors
-/// A record is damaged or missing. Open the inbox again then: it ends before that record.
-#[doc(hidden)]
-pub fn check_slice(folder: &Path, from: Position, end: Position) -> Result<Position, LogError> {
-    if from >= end {
-        return Ok(from);
-    }
-
-    let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
-    let segment = Segment::open(&OsVfs::at(folder), from.state)?.ok_or_else(damaged)?;
-
-    // The longest record fits, so only damage prevents progress.
-    let to = (from.offset + RECORD_BYTES_MAX as u64).min(limit(from.state, end));
-    reload(&folder.join(from.state.to_string()), from.offset..to);
-    let found = segment.scan(from.offset, to, |_, _| Ok::<_, LogError>(()))?;
-    let next = found.next.map_or(Position { offset: found.offset, ..from }, Position::of);
-    if next == from { Err(damaged()) } else { Ok(next.min(end)) }
-}
-
-/// Makes the kernel read a range of a file from the disk again. The rest stays in the page cache, for a takeover.
-fn reload(path: &Path, bytes: Range<u64>) {
-    // The kernel keeps a folio that the range covers only in part.
-    let start = bytes.start / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX;
-    let length = NonZeroU64::new(bytes.end.next_multiple_of(FOLIO_BYTES_MAX) - start);
-    if let Ok(file) = File::open(path) {
-        let _ = fadvise(&file, start, length, Advice::DontNeed);
-        let _ = fadvise(&file, start, length, Advice::WillNeed);
+        let stored_bytes = self.tail.as_ref().map_or(0, |tail| tail.end.stored_at);
+        let open_bytes = self.end.offset.max(stored_bytes);
+        INBOX_BYTES_MAX.saturating_sub(closed.fold(open_bytes, u64::saturating_add))
     }
 }
 
 impl Tail {
-    fn new(segment: Segment) -> Self {
-        Self { segment, unsynced_bytes: 0, has_grown: false, ahead_bytes: ZEROS.len() as u64 }
+    fn new(id: CkptId, file: Box<dyn VfsFile>) -> Self {
+        Self {
+            id,
+            file,
+            file_bytes: 0,
+            end: Place { offset: 0, stored_at: 0 },
+            synced: 0,
+            encoder: None,
+            unsynced_bytes: 0,
+            has_grown: false,
+            ahead_bytes: ZEROS.len() as u64,
+        }
+    }
+
+    fn append(&mut self, records: &[u8]) -> Result<(), LogError> {
+        let (id, end, synced) = (self.id, self.end, self.synced);
+        let frames = self.encoder.as_mut().map(|it| it.encode((id, end), synced, records));
+        let frames = frames.transpose().map_err(io_err("write", id))?;
+
+        // `repair` writes only so many bytes again, so no more may be unsynced.
+        for piece in frames.as_deref().unwrap_or(records).chunks(UNSYNCED_BYTES_MAX) {
+            if self.unsynced_bytes + piece.len() > UNSYNCED_BYTES_MAX {
+                self.sync()?;
+            }
+            self.write(self.end.stored_at, piece).map_err(io_err("write", id))?;
+            self.end.stored_at += piece.len() as u64;
+        }
+        self.end.offset += records.len() as u64;
+        Ok(())
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.segment.file.write_at(offset, bytes)?;
+        self.file.write_at(offset, bytes)?;
 
         let end = offset + bytes.len() as u64;
-        self.has_grown |= end > self.segment.len_bytes;
-        self.segment.len_bytes = self.segment.len_bytes.max(end);
+        self.has_grown |= end > self.file_bytes;
+        self.file_bytes = self.file_bytes.max(end);
         self.unsynced_bytes += bytes.len();
         Ok(())
     }
@@ -296,7 +320,7 @@ impl Tail {
 
     fn preallocate(&mut self, remaining_bytes: u64) {
         // The zeros only save time, so a full disk is not a failure yet.
-        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(remaining_bytes));
+        _ = self.write_zeros(self.file_bytes, self.ahead_bytes.min(remaining_bytes));
         self.ahead_bytes = AHEAD_BYTES_MAX.min(self.ahead_bytes * 2);
     }
 
@@ -310,24 +334,25 @@ impl Tail {
 
     fn sync(&mut self) -> Result<(), LogError> {
         if self.unsynced_bytes > 0 {
-            self.segment.file.sync_data().map_err(io_err("sync", self.segment.id))?;
+            self.file.sync_data().map_err(io_err("sync", self.id))?;
         }
-        (self.unsynced_bytes, self.has_grown) = (0, false);
+        (self.synced, self.unsynced_bytes, self.has_grown) = (self.end.offset, 0, false);
         Ok(())
     }
 
-    /// Makes the records before `end` durable. Erases the bytes after them, so that these never become part of later
+    /// Makes the records durable. Erases the bytes after them, so that these never become part of later
     /// records.
-    fn repair(&mut self, end: u64, stray_bytes: u64) -> io::Result<()> {
+    fn repair(&mut self, stray_bytes: u64) -> io::Result<()> {
         // After a failed sync, bytes can be readable without ever reaching the disk. So they are written again.
+        let end = self.end.stored_at;
         let start = end.saturating_sub(UNSYNCED_BYTES_MAX as u64);
         let mut maybe_unsynced = vec![0; (end - start) as usize];
-        self.segment.file.read_at(start, &mut maybe_unsynced)?;
+        self.file.read_at(start, &mut maybe_unsynced)?;
         self.write(start, &maybe_unsynced)?;
 
         self.write_zeros(end, stray_bytes)?;
-        self.unsynced_bytes = 0;
-        self.segment.file.sync_data()
+        (self.synced, self.unsynced_bytes) = (self.end.offset, 0);
+        self.file.sync_data()
     }
 }
 
@@ -380,6 +405,4 @@ const BULK_BYTES_MIN: usize = 128 << 10;
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// A segment counts as at least this long, which limits the number of files.
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// The largest unit of the page cache, with pages of 4 KiB.
-const FOLIO_BYTES_MAX: u64 = 2 << 20;
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];

@@ -15,16 +15,27 @@ pub(super) enum Record<'a> {
 
 /// Appends the record for the position `at`.
 pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
+    encode_with(at, into, |body| {
+        match record {
+            Record::Begin => body.tag(BEGIN).number(FORMAT),
+            Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
+            Record::Change(change) => body.change(change),
+        };
+    });
+}
+
+/// The first record of a file that has another format.
+pub(super) fn begin_of_format(format: u64, at: Position) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_with(at, &mut bytes, |body| _ = body.tag(BEGIN).number(format));
+    bytes
+}
+
+fn encode_with(at: Position, into: &mut Vec<u8>, write_body: impl FnOnce(&mut BodyWriter<'_>)) {
     // The length is known only after the body, so it is filled in later.
     let start = into.len();
     into.extend([0; LENGTH_BYTES]);
-
-    let mut body = BodyWriter(into);
-    match record {
-        Record::Begin => body.tag(BEGIN).number(FORMAT),
-        Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
-        Record::Change(change) => body.change(change),
-    };
+    write_body(&mut BodyWriter(into));
 
     let length = (into.len() - start - LENGTH_BYTES) as u32;
     into[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
@@ -151,7 +162,7 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
 }
 
 /// It covers the position too, so a record is valid only where it was written.
-fn checksum(at: Position, length_and_body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+pub(super) fn checksum(at: Position, length_and_body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes);
     let mut hasher = blake3::Hasher::new();
     // The body is first, since BLAKE3 is fastest on input that begins at one of its own chunks.

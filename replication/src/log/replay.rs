@@ -120,7 +120,7 @@ pub fn for_each_change_on<E: From<LogError>>(
 ) -> Result<Replayed, E> {
     let mut done = Replayed::nothing(from);
     while until.is_none_or(|until| done.end.state < until)
-        && let Some(segment) = Segment::open(disk, done.end.state)?
+        && let Some(mut segment) = Segment::open(disk, done.end.state)?
     {
         let found = segment.scan(0, u64::MAX, |at, change| {
             done.changes += 1;
@@ -131,8 +131,9 @@ pub fn for_each_change_on<E: From<LogError>>(
         // The log ends in the first segment that names no next one.
         let Some(id) = found.next else {
             done.end.offset = found.offset;
-            done.dropped_bytes = segment.stray_bytes(found.offset)?;
-            done.is_end_damaged = done.dropped_bytes > 0 && !segment.is_torn_at(found.offset)?;
+            let stored_end = segment.place_of(found.offset)?.stored_at;
+            done.dropped_bytes = segment.stray_bytes(stored_end)?;
+            done.is_end_damaged = done.dropped_bytes > 0 && segment.is_damaged_at(found.offset)?;
             break;
         };
         done.end = Position::of(id);

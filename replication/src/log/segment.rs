@@ -6,11 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::error::io_err;
+use super::frames::{self, Decoder, HEADER_BYTES, Header, Index, Place};
 use super::record::{self, LENGTH_BYTES, Record};
 use super::{Change, LogError, Position, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, memory};
 use crate::chunk::is_zero;
 use crate::manifest::CkptId;
-use crate::vfs::{Vfs, VfsFile};
+use crate::vfs::{OsVfs, Vfs, VfsFile};
 
 /// Reads complete records from one segment of a [`Writer`](super::Writer). Also returns the position after them.
 ///
@@ -101,6 +102,17 @@ pub fn segments(folder: &Path) -> io::Result<Vec<(CkptId, u64)>> {
     Ok(all)
 }
 
+/// About how many bytes of records the segments of `from` and of later states have. Their files may be compressed.
+#[doc(hidden)]
+pub fn record_bytes(folder: &Path, from: CkptId) -> u64 {
+    let of_frames = |id| {
+        let segment = Segment::open(&OsVfs::at(folder), id).ok()?.filter(Segment::is_compressed)?;
+        Some(Header::last_in(&*segment.file, id, 0..segment.len_bytes).ok()??.end())
+    };
+    let all = segments(folder).unwrap_or_default().into_iter().filter(|(id, _)| *id >= from);
+    all.map(|(id, file_bytes)| of_frames(id).unwrap_or(file_bytes)).sum()
+}
+
 /// Removes the segments of all states before `id`.
 ///
 /// # Errors
@@ -141,7 +153,10 @@ pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> 
 pub(super) struct Segment {
     pub(super) id: CkptId,
     pub(super) file: Box<dyn VfsFile>,
+    /// The length of the file.
     pub(super) len_bytes: u64,
+    /// None: the file has the records as they are.
+    decoder: Option<Decoder>,
 }
 
 /// Where the verified records of a segment end.
@@ -153,14 +168,70 @@ pub(super) struct Scanned {
 
 impl Segment {
     pub(super) fn open(disk: &dyn Vfs, id: CkptId) -> Result<Option<Self>, LogError> {
-        let found = unless_missing(disk.open(&id.to_string())).map_err(io_err("open", id))?;
-        let Some(file) = found else { return Ok(None) };
-        Ok(Some(Self { id, len_bytes: file.len_bytes().map_err(io_err("open", id))?, file }))
+        Self::reopen(disk, id, None)
+    }
+
+    /// `index` is from [`Segment::into_index`]. Since then, the file may only have grown.
+    pub(super) fn reopen(
+        disk: &dyn Vfs,
+        id: CkptId,
+        index: Option<Index>,
+    ) -> Result<Option<Self>, LogError> {
+        let open = || {
+            let file = disk.open(&id.to_string())?;
+            let (len_bytes, prefix) = (file.len_bytes()?, frames::prefix(id));
+            let mut start = vec![0; len_bytes.min(prefix.len() as u64) as usize];
+            file.read_at(0, &mut start)?;
+
+            let index = (start == prefix).then(|| index.unwrap_or_else(|| Index::new(id)));
+            Ok(Self { id, file, len_bytes, decoder: index.map(Decoder::new).transpose()? })
+        };
+        unless_missing(open()).map_err(io_err("open", id))
+    }
+
+    pub(super) fn is_compressed(&self) -> bool {
+        self.decoder.is_some()
+    }
+
+    pub(super) fn into_index(self) -> Option<Index> {
+        self.decoder.map(|decoder| decoder.index)
+    }
+
+    /// Reads bytes of records, and returns how many there were.
+    pub(super) fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<usize, LogError> {
+        let Some(decoder) = &mut self.decoder else {
+            let length = self.len_bytes.saturating_sub(offset).min(into.len() as u64) as usize;
+            if length > 0 {
+                self.file.read_at(offset, &mut into[..length]).map_err(io_err("read", self.id))?;
+            }
+            return Ok(length);
+        };
+
+        let mut filled = 0;
+        while filled < into.len() {
+            let records = decoder.records_at(&*self.file, self.len_bytes, offset + filled as u64);
+            let records = records.map_err(io_err("read", self.id))?;
+            let length = records.len().min(into.len() - filled);
+            if length == 0 {
+                break;
+            }
+            into[filled..][..length].copy_from_slice(&records[..length]);
+            filled += length;
+        }
+        Ok(filled)
+    }
+
+    /// Where the file has the byte at `offset`. In a compressed file, it is the start of that frame.
+    pub(super) fn place_of(&mut self, offset: u64) -> Result<Place, LogError> {
+        let Some(decoder) = &mut self.decoder else {
+            return Ok(Place { offset, stored_at: offset });
+        };
+        decoder.place_of(&*self.file, self.len_bytes, offset).map_err(io_err("read", self.id))
     }
 
     /// Calls `on_change` for each change between two offsets. Stops early at a record with a wrong length or checksum.
     pub(super) fn scan<E: From<LogError>>(
-        &self,
+        &mut self,
         from: u64,
         to: u64,
         mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
@@ -171,14 +242,14 @@ impl Segment {
         let mut wanted = LENGTH_BYTES;
 
         'reads: loop {
-            let left = to.min(self.len_bytes).saturating_sub(at.offset);
-            if left < wanted as u64 {
+            let left = to.saturating_sub(at.offset);
+            buffer.resize(left.min(wanted.max(BUFFER_BYTES) as u64) as usize, 0);
+            let length = self.read(at.offset, &mut buffer)?;
+            if length < wanted {
                 break;
             }
-            buffer.resize(left.min(wanted.max(BUFFER_BYTES) as u64) as usize, 0);
-            self.file.read_at(at.offset, &mut buffer).map_err(io_err("read", self.id))?;
 
-            let mut rest = buffer.as_slice();
+            let mut rest = &buffer[..length];
             while let Some(encoded) = record::first(rest) {
                 if !record::verifies(encoded, at) {
                     break 'reads;
@@ -204,14 +275,36 @@ impl Segment {
         Ok(Scanned { offset: at.offset, next: None })
     }
 
-    /// Whether a power cut can explain the unreadable record at `offset`: one of its sectors was never written. Such a
-    /// sector is behind the end of the file, or has zeros from the start of the record on.
-    pub(super) fn is_torn_at(&self, offset: u64) -> Result<bool, LogError> {
+    /// Whether the unreadable record at `offset` was written completely, and has changed since.
+    pub(super) fn is_damaged_at(&mut self, offset: u64) -> Result<bool, LogError> {
+        let place = self.place_of(offset)?;
+        let later = Header::last_in(&*self.file, self.id, place.stored_at..self.len_bytes);
+        if later.map_err(io_err("read", self.id))?.is_some_and(|header| header.synced() > offset) {
+            return Ok(true);
+        }
+
+        // A long record has several frames, and the first ones may be intact.
+        let intact_bytes = match self.decoder {
+            Some(_) => self.read(offset, &mut vec![0; RECORD_BYTES_MAX])?,
+            None => 0,
+        };
+        let unreadable = self.place_of(offset + intact_bytes as u64)?;
+        Ok(!self.is_torn_at(unreadable.stored_at)?)
+    }
+
+    /// Whether a power cut can explain the unreadable record or frame at this offset of the file: one of its sectors was
+    /// never written. Such a sector is behind the end of the file, or has zeros from that offset on.
+    fn is_torn_at(&self, offset: u64) -> Result<bool, LogError> {
         let left = self.len_bytes.saturating_sub(offset);
         let mut bytes = vec![0; left.min((RECORD_BYTES_MAX + SECTOR_BYTES) as u64) as usize];
         self.file.read_at(offset, &mut bytes).map_err(io_err("read", self.id))?;
 
-        let length = record::length(&bytes).unwrap_or(LENGTH_BYTES);
+        let length = match self.decoder {
+            Some(_) => {
+                Header::decode(&bytes, self.id, offset).map_or(HEADER_BYTES, Header::stored_bytes)
+            }
+            None => record::length(&bytes).unwrap_or(LENGTH_BYTES),
+        };
         if length > bytes.len() {
             return Ok(true);
         }
@@ -222,7 +315,7 @@ impl Segment {
         Ok(is_zero(first) || rest.chunks(SECTOR_BYTES).take(further_sectors).any(is_zero))
     }
 
-    /// The distance from `offset` to the end of the last byte that is not zero.
+    /// The distance from this offset of the file to the end of the last byte that is not zero.
     pub(super) fn stray_bytes(&self, offset: u64) -> Result<u64, LogError> {
         // Search from the end, past the zeros that the inbox has written ahead.
         let (mut end, mut buffer) = (self.len_bytes, Vec::new());

@@ -79,7 +79,7 @@ impl Touched {
 
     /// Adds the changes from `at` on, up to `to` or the end of the segment. Returns the position after them.
     fn add_segment(&mut self, folder: &Path, mut at: Position, to: Position) -> Option<Position> {
-        let segment = Segment::open(&OsVfs::at(folder), at.state).ok()??;
+        let mut segment = Segment::open(&OsVfs::at(folder), at.state).ok()??;
         let (mut summary, end) = (Summary::open(folder, at.state).ok()?, limit(at.state, to));
 
         while let Some(entry) = summary.next_entry().filter(|entry| entry.start < end) {
@@ -87,7 +87,7 @@ impl Touched {
                 continue;
             }
             // The records between two entries are in the segment itself.
-            let gap = self.add_records(&segment, at.offset..entry.start)?;
+            let gap = self.add_records(&mut segment, at.offset..entry.start)?;
             at.offset = Some(gap.offset).filter(|offset| *offset == entry.start)?;
 
             match summary.record(at)? {
@@ -98,12 +98,12 @@ impl Touched {
             at.offset = entry.end;
         }
 
-        let rest = self.add_records(&segment, at.offset..end)?;
+        let rest = self.add_records(&mut segment, at.offset..end)?;
         let after = Position { offset: rest.offset, ..at };
         rest.next.map(Position::of).or((after == to).then_some(to))
     }
 
-    fn add_records(&mut self, segment: &Segment, offsets: Range<u64>) -> Option<Scanned> {
+    fn add_records(&mut self, segment: &mut Segment, offsets: Range<u64>) -> Option<Scanned> {
         let add = |_, change: Change<'_>| {
             self.add_if_fits(change);
             Ok::<_, LogError>(())

@@ -1,6 +1,7 @@
 //! The write log: from a folder through writer and inbox to a replay, and to the next capture.
 
 mod folders;
+mod frames;
 mod inbox;
 mod memory;
 mod replays;

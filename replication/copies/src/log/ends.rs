@@ -4,9 +4,8 @@ use std::fs;
 
 use hedgerow_core::interface::lineage::{self, LineageReport};
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::{self, Position};
+use hedgerow_replication::log::{self, LogError, Position};
 
-use super::messages::BATCH_BYTES;
 use crate::folder::EpochMarker;
 use crate::layout::LogFolder;
 use crate::state::{ckpt, to_checkpoint_id};
@@ -50,15 +49,8 @@ impl LogFolder {
 
     /// The end of the received log after the state `id`.
     fn received_after(&self, id: CkptId) -> Position {
-        let inbox = self.inbox();
-        let mut end = Position::of(id);
-        let limit = Position::of(CkptId { seq: u64::MAX, ..id });
-        while let Ok(Some((_, next))) = log::read(&inbox, end, limit, BATCH_BYTES)
-            && next > end
-        {
-            end = next;
-        }
-        end
+        let read = log::for_each_change(&self.inbox(), id, None, |_, _| Ok::<_, LogError>(()));
+        read.map_or(Position::of(id), |read| read.end)
     }
 }
 

@@ -14,7 +14,7 @@ use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::{self, Inbox, LogError, Position};
+use hedgerow_replication::log::{self, Checker, Inbox, LogError, Position};
 use hedgerow_sys::files::sync_folder;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{Access, access};
@@ -280,18 +280,23 @@ impl Session {
     /// Finds damage in the log while the active can replace it. It reads new records soon, and all others in turn.
     fn check_records(&self, inbox: &Path, ended: &Receiver<()>) -> Result<(), LogError> {
         let (mut new, mut old) = (Position::default(), Position::default());
+        let (mut new_checker, mut old_checker) = (Checker::default(), Checker::default());
         while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
             let (held, end) = (self.mailbox().held, self.receipt.borrow().synced);
             let Some((first, end)) = held.map(Position::of).zip(end) else { continue };
-            let check = |at: Position, end| match log::check_slice(inbox, at.max(first), end) {
+            let check = |checker: &mut Checker, at: Position, end| match checker.check_slice(
+                inbox,
+                at.max(first),
+                end,
+            ) {
                 // A newer state has replaced that segment.
                 Err(_) if self.mailbox().held != held => Ok(at),
                 checked => checked,
             };
 
-            old = check(if old < new { old } else { first }, new)?;
+            old = check(&mut old_checker, if old < new { old } else { first }, new)?;
             for _ in (0..CHECKED_SLICES_MAX).take_while(|_| !self.is_closed()) {
-                new = check(new, end)?;
+                new = check(&mut new_checker, new, end)?;
             }
         }
         Ok(())
@@ -464,7 +469,7 @@ fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
     if let Some((before, _)) = older {
         log::remove_before(&folder.inbox(), before)?;
     }
-    Ok(Inbox::open(&folder.inbox(), held)?)
+    Ok(Inbox::open(&folder.inbox(), held)?.compressed())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::delta::{Effort, Governor};
 use hedgerow_replication::log::{self, Change, Position, Writer};
+use hedgerow_replication::vfs::OsVfs;
 use hedgerow_testkit::{TempDir, random_bytes, temp_dir};
 use hedgerow_volume::scan::Scan;
 
@@ -161,7 +162,11 @@ async fn files_that_are_saved_again_are_sent_as_deltas_and_stored_as_records() {
 
     let [written, stored] = [&active, &target].map(|board| board.stores.log_folder(&shop()));
     let written = fs::read(written.segments().join(BASE.to_string())).unwrap();
-    assert!(fs::read(stored.inbox().join(BASE.to_string())).unwrap().starts_with(&written));
+    let (mut reader, mut read) =
+        (log::Reader::new(Arc::new(OsVfs::at(stored.inbox()))), written.clone());
+    read.fill(0);
+    reader.read(Position::of(BASE), &mut read).unwrap();
+    assert!(read == written);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::path::Path;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::{Change, LogError, for_each_change, segments};
+use hedgerow_replication::log::{Change, LogError, for_each_change, record_bytes};
 use hedgerow_sys::files::write_durably;
 use hedgerow_volume::state::{CHUNK, View as _};
 
@@ -89,7 +89,7 @@ impl Storage {
         let written = if is_renamed { all } else { Space::default() };
 
         let inbox = self.site.log_folder().inbox();
-        let log = log_bytes(&inbox, ckpt(id));
+        let log = record_bytes(&inbox, ckpt(id));
         let (changed, cut) = root.map_or((0, 0), |root| {
             let size_of = |path: &[u8]| Some(root.node(root.resolve(path).ok()??).ok()??.size);
             replaced_bytes(&inbox, ckpt(id), log, &size_of)
@@ -103,18 +103,12 @@ impl Storage {
         }
     }
 
-    /// Whether the disk has the most that [`Self::space_to_start`] can give. This reads no log.
+    /// Whether the disk has the most that [`Self::space_to_start`] can give. This reads only the end of the log.
     pub(crate) fn has_ample_space_to_start(&mut self) -> bool {
         let Some((id, size)) = self.newest_size() else { return true };
-        let log = log_bytes(&self.site.log_folder().inbox(), ckpt(id));
+        let log = record_bytes(&self.site.log_folder().inbox(), ckpt(id));
         !lacks_space(self.site.folder(), 3 * size.space.bytes + log + FOLD_RESERVE_BYTES)
     }
-}
-
-/// The length of the received log after a state.
-fn log_bytes(inbox: &Path, state: CkptId) -> u64 {
-    let all = segments(inbox).unwrap_or_default();
-    all.iter().filter(|(base, _)| *base >= state).map(|(_, len)| len).sum()
 }
 
 /// What the log after a state does to the files of that state: the size of the chunks that it writes, and of what it

@@ -90,7 +90,7 @@ fn check(dir: &Path, seed: u64) {
     let (mut service, mut chunks) = (Service::new(dir, seed), MemChunks::default());
     let states = run_and_capture(&mut service, &mut chunks, seed);
     let (end, state) = (service.writer.flush().unwrap(), service.rng.pick(&states).clone());
-    let mut inbox = Inbox::open(&dir.join("inbox"), states[0].ckpt).unwrap();
+    let mut inbox = Inbox::open(&dir.join("inbox"), states[0].ckpt).unwrap().compressed();
     ship(&service.log, end, *service.rng.pick(&[1, 3_000, 1 << 20]), &mut inbox);
     let (copy, options) = (dir.join("copy"), RestoreOptions::default());
     restore(&state, &chunks, &copy, options).unwrap();

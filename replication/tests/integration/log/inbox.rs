@@ -33,7 +33,15 @@ fn open(disk: &MemVfs) -> Result<Inbox, LogError> {
 /// Appends all pieces, and syncs after each `every` pieces. `receipt` gets the last position that was acknowledged as
 /// durable.
 fn send(disk: &MemVfs, all: &Pieces, every: usize, receipt: &mut Position) -> Result<(), LogError> {
-    let mut inbox = open(disk)?;
+    send_to(open(disk)?.compressed(), all, every, receipt)
+}
+
+fn send_to(
+    mut inbox: Inbox,
+    all: &Pieces,
+    every: usize,
+    receipt: &mut Position,
+) -> Result<(), LogError> {
     assert!(inbox.end() >= *receipt, "{} is before the receipt {receipt}", inbox.end());
     *receipt = inbox.sync()?;
     for batch in all.chunks(every) {
@@ -89,7 +97,7 @@ fn what_a_failed_sync_has_dropped_is_written_again() {
 fn a_corrupt_record_ends_the_log_and_what_is_behind_it_never_returns() {
     let ((all, _), (other, _)) = (log(0, &[100; 4]), log(1, &[100; 4]));
     let disk = MemVfs::new(0);
-    send(&disk, &all, 1, &mut start(1)).unwrap();
+    send_to(open(&disk).unwrap(), &all, 1, &mut start(1)).unwrap();
     disk.flip_bit("1.1", all[2].0.offset + 50, 0);
     let mut inbox = open(&disk).unwrap();
     assert_eq!(inbox.end(), all[2].0);
@@ -168,7 +176,7 @@ fn small_syncs_seldom_grow_the_file_and_bulk_data_is_written_once() {
     lengths.dedup();
     assert!(lengths.len() <= 4 && lengths[0] < 20_000 && disk.steps() < 2_030, "{lengths:?}");
     let ((all, _), disk) = (log(0, &[200_000; 3]), MemVfs::new(0));
-    send(&disk, &all, 5, &mut start(1)).unwrap();
+    send_to(open(&disk).unwrap(), &all, 5, &mut start(1)).unwrap();
     assert_eq!(disk.used_bytes(), all.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>());
 }
 

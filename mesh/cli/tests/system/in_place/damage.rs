@@ -1,5 +1,7 @@
 //! Damage in files and logs, and edits that look like it.
 
+use hedgerow_replication::log::{self, Change, LogError};
+
 use super::*;
 
 #[test]
@@ -178,12 +180,22 @@ fn such_damage_is_reported_also_if_a_power_cut_has_cost_the_confirmed_position()
     });
 }
 
+#[test]
+fn so_is_a_sector_of_zeros_before_the_last_sync() {
+    take_over_with_damaged_log("had a damaged record", |segment, offset| {
+        let file = File::options().write(true).open(segment).unwrap();
+        file.write_all_at(&[0; 512], offset / 512 * 512).unwrap();
+        fs::remove_file(segment.parent().unwrap().with_file_name("confirmed")).unwrap();
+    });
+}
+
 /// `damage` gets the standby's segment with a synced write, and the offset of that write.
 fn take_over_with_damaged_log(report: &str, damage: impl FnOnce(&Path, u64)) {
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
     checkpoint(&cluster.boards[0]);
     write(&cluster, active, "echo acknowledged > word; sync word .");
+    write(&cluster, active, "for _ in 1 2; do head -c 2k /dev/urandom >> data; sync data; done");
     let (segment, offset) = find_in_log(&cluster, standby, b"acknowledged").unwrap();
 
     cluster.cut_power(active);
@@ -197,17 +209,36 @@ fn take_over_with_damaged_log(report: &str, damage: impl FnOnce(&Path, u64)) {
     });
 }
 
-/// The segment of a board's received log that has these bytes, and their offset.
+/// The segment of a board's received log that has an intact write of these bytes, and an offset in its frame.
 pub(super) fn find_in_log(
     cluster: &Cluster,
     board: usize,
     wanted: &[u8],
 ) -> Option<(PathBuf, u64)> {
     let inbox = cluster.boards[board].home.join("copies/notes.0/.log/inbox");
-    fs::read_dir(inbox).unwrap().flatten().find_map(|segment| {
-        let bytes = fs::read(segment.path()).ok()?;
-        let offset = bytes.windows(wanted.len()).position(|it| it == wanted)?;
-        Some((segment.path(), offset as u64))
+    log::segments(&inbox).unwrap().into_iter().find_map(|(id, _)| {
+        let mut found = None;
+        let _ = log::for_each_change(&inbox, id, None, |at, change| {
+            if matches!(change, Change::Write { bytes, .. } if bytes.starts_with(wanted)) {
+                found.get_or_insert(at);
+            }
+            Ok::<_, LogError>(())
+        });
+
+        // After the first record come the frames, as `docs/design/log-format.md` describes them.
+        let path = inbox.join(found?.state.to_string());
+        let (bytes, mut frame) = (fs::read(&path).ok()?, 14);
+        loop {
+            let number = |at: usize, len| {
+                bytes[frame + at..][..len]
+                    .iter()
+                    .rfold(0, |sum, byte| sum << 8 | usize::from(*byte))
+            };
+            if number(1, 4) + number(9, 2) > found?.offset as usize {
+                return Some((path, (frame + 21 + number(11, 2) - 1) as u64));
+            }
+            frame += 21 + number(11, 2);
+        }
     })
 }
 

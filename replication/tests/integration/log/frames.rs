@@ -1,0 +1,164 @@
+//! Tests of compressed segments: their size, reads at any position, and what tells damage from a torn end.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use hedgerow_replication::log::{
+    Checker, Inbox, LogError, Position, Reader, Replayed, for_each_change, record_bytes,
+};
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_testkit::random_bytes;
+
+use super::{framed, start, write};
+use crate::common::{MemoryDir, ckpt};
+
+/// An inbox with one segment.
+struct Received {
+    scratch: MemoryDir,
+    inbox: Inbox,
+    /// All its records.
+    records: Vec<u8>,
+}
+
+impl Received {
+    fn new() -> Self {
+        let scratch = MemoryDir::new();
+        let inbox = Inbox::open(&scratch.join(""), ckpt(1)).unwrap().compressed();
+        Self { scratch, inbox, records: Vec::new() }
+    }
+
+    /// Appends one write, and returns the length of the file after it.
+    fn append(&mut self, bytes: &[u8]) -> usize {
+        let at = self.inbox.end();
+        let record = at.record_of_change(write("db", 0, bytes));
+        self.inbox.append(at, &record).unwrap();
+        self.records.extend(record);
+        fs::metadata(self.path()).unwrap().len() as usize
+    }
+
+    fn path(&self) -> PathBuf {
+        self.scratch.join("1.1")
+    }
+
+    fn replay(&self) -> Replayed {
+        for_each_change(&self.scratch.join(""), ckpt(1), None, |_, _| Ok::<_, LogError>(()))
+            .unwrap()
+    }
+
+    fn reopen(&mut self) {
+        self.inbox = Inbox::open(&self.scratch.join(""), ckpt(1)).unwrap().compressed();
+        self.records.truncate(self.inbox.end().offset as usize);
+    }
+
+    fn check(&self, checker: &mut Checker) -> Result<(), LogError> {
+        let mut at = start(1);
+        while at < self.inbox.end() {
+            at = checker.check_slice(&self.scratch.join(""), at, self.inbox.end())?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn records_take_less_space_and_are_read_at_any_position() {
+    let (mut log, mut file_bytes) = (Received::new(), 0);
+    for (seed, length) in (0..).zip([1, 40, 3_000, 16_384, 100_000, 1 << 20].repeat(3)) {
+        let bytes: Vec<u8> = random_bytes(seed, length).iter().map(|byte| byte & 3).collect();
+        file_bytes = log.append(&bytes);
+    }
+    assert!(file_bytes < log.records.len() / 2, "{file_bytes}");
+
+    let end = log.inbox.sync().unwrap();
+    assert_eq!((log.replay().end, log.replay().changes, log.replay().dropped_bytes), (end, 18, 0));
+    assert_eq!(record_bytes(&log.scratch.join(""), ckpt(1)), end.offset);
+
+    let mut reader = Reader::new(Arc::new(OsVfs::at(log.scratch.join(""))));
+    for offset in (0..log.records.len() - 40_000).step_by(33_331).rev() {
+        let mut bytes = vec![0; offset % 40_000];
+        reader.read(Position { offset: offset as u64, ..end }, &mut bytes).unwrap();
+        assert!(log.records[offset..].starts_with(&bytes), "at {offset}");
+    }
+    assert!(matches!(reader.read(end, &mut [0]), Err(LogError::Damaged { .. })));
+}
+
+#[test]
+fn an_earlier_release_finds_a_format_that_it_refuses() {
+    let mut log = Received::new();
+    log.append(b"a");
+    assert!(fs::read(log.path()).unwrap().starts_with(&framed(start(1), &[1, 2])));
+}
+
+#[test]
+fn a_segment_of_an_earlier_release_is_continued_as_it_is() {
+    let mut log = Received::new();
+    log.records = start(1).record_of_change(write("db", 0, b"old"));
+    fs::write(log.path(), &log.records).unwrap();
+    log.reopen();
+    log.append(b"new");
+    assert_eq!(fs::read(log.path()).unwrap(), log.records);
+}
+
+#[test]
+fn a_sector_of_zeros_is_damage_if_a_later_frame_proves_its_sync() {
+    for is_synced in [false, true] {
+        let mut log = Received::new();
+        log.append(&random_bytes(1, 400));
+        let end = log.append(&random_bytes(2, 20_000));
+        if is_synced {
+            log.inbox.sync_without_zeros().unwrap();
+        }
+        log.append(&random_bytes(3, 1_500));
+
+        let whole = fs::read(log.path()).unwrap();
+        for sector in (0..end - 512).step_by(512) {
+            let mut torn = whole.clone();
+            torn[sector..sector + 512].fill(0);
+            fs::write(log.path(), torn).unwrap();
+            assert_eq!(log.replay().is_end_damaged, is_synced, "sector {sector}");
+        }
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_record_is_damage_also_if_that_has_zeros() {
+    let mut log = Received::new();
+    let first = log.append(b"first");
+    let intact = log.inbox.end();
+    let end = log.append(&[vec![0; 2_000], random_bytes(1, 700)].concat());
+    log.inbox.sync().unwrap();
+
+    let whole = fs::read(log.path()).unwrap();
+    for offset in first..end {
+        let mut flipped = whole.clone();
+        flipped[offset] ^= 1;
+        fs::write(log.path(), flipped).unwrap();
+        let replayed = log.replay();
+        // A few bits of a zstd frame have no meaning.
+        let is_harmless = replayed.end == log.inbox.end();
+        assert!(is_harmless || (replayed.end == intact && replayed.is_end_damaged), "at {offset}");
+    }
+}
+
+#[test]
+fn a_check_finds_damage_and_the_log_continues_before_it() {
+    let (mut log, mut checker) = (Received::new(), Checker::default());
+    log.append(b"first");
+    let intact = log.inbox.end();
+    log.check(&mut checker).unwrap();
+    let damaged = log.append(&random_bytes(1, 50_000)) - 10_000;
+    log.append(b"third");
+    log.inbox.sync().unwrap();
+    log.check(&mut checker).unwrap();
+
+    let mut flipped = fs::read(log.path()).unwrap();
+    flipped[damaged] ^= 1;
+    fs::write(log.path(), flipped).unwrap();
+    assert!(matches!(log.check(&mut checker), Err(LogError::Damaged { .. })));
+
+    log.reopen();
+    assert!(log.inbox.end() == intact && log.inbox.dropped_bytes() > 50_000);
+    log.append(b"other");
+    let replayed = log.replay();
+    assert_eq!((replayed.end, replayed.changes, replayed.dropped_bytes), (log.inbox.end(), 2, 0));
+}
