@@ -28,8 +28,8 @@ pub fn log(data: &[u8]) {
         let mut file = disk.create(&STATE.to_string()).expect("memory");
         file.write_at(0, input.0).and_then(|()| disk.sync_folder("")).expect("memory");
     }
-    let Ok(inbox) = Inbox::open_on(Arc::new(disk.clone()), STATE) else { return };
-    let mut inbox = if data.len().is_multiple_of(2) { inbox.compressed() } else { inbox };
+    let Ok(mut inbox) = Inbox::open_on(Arc::new(disk.clone()), STATE) else { return };
+    inbox.set_compression(data.len().is_multiple_of(2));
     for _ in 0..RECORDS_MAX {
         let at = inbox.end();
         let bytes = match mode {

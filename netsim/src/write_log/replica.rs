@@ -97,9 +97,9 @@ impl Replica {
     pub(crate) fn append(&mut self, held: CheckpointId, records: Option<&Records>) {
         let held = ckpt(held);
         let session = self.session.take().filter(|(_, it)| it.epoch == held.epoch && *it <= held);
-        let open =
-            || Some((Inbox::open_on(Arc::new(self.disk.clone()), held).ok()?.compressed(), held));
+        let open = || Some((Inbox::open_on(Arc::new(self.disk.clone()), held).ok()?, held));
         let Some((mut inbox, before)) = session.or_else(open) else { return };
+        inbox.set_compression(true);
         inbox.skip_to(held);
         if before < held {
             inbox.remove_before(before);

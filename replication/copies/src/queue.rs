@@ -164,7 +164,7 @@ impl StoreWorkers {
     ) -> Result<Queue, StorageError> {
         let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
         let instance = worker.site.instance.clone();
-        let (path, inbox_lock) = (worker.site.folder.clone(), worker.site.inbox_lock.clone());
+        let (path, site) = (worker.site.folder.clone(), Arc::new(worker.site.clone()));
 
         let lock = self.lock.clone();
         let serve = move || {
@@ -179,7 +179,7 @@ impl StoreWorkers {
             .spawn_boxed(serve)
             .map_err(|source| StorageError::Io { path, source })?;
 
-        let queue = Queue { instance: instance.clone(), jobs, inbox_lock };
+        let queue = Queue { instance: instance.clone(), jobs, site };
         all.insert(instance, queue.clone());
         Ok(queue)
     }
@@ -194,8 +194,7 @@ impl StoreWorkers {
 pub struct Queue {
     instance: Instance,
     jobs: mpsc::Sender<Job>,
-    /// As [`Site::inbox_lock`].
-    pub(crate) inbox_lock: Arc<Mutex<()>>,
+    pub(crate) site: Arc<Site>,
 }
 
 impl Queue {

@@ -62,6 +62,12 @@ impl Site {
         self.board().is_some_and(Board::is_program_on_trial)
     }
 
+    /// Whether packs and the received log are compressed. A trial of this program may return to release 0.4.0, which
+    /// cannot read those.
+    pub(crate) fn may_compress(&self) -> bool {
+        !self.is_program_on_trial()
+    }
+
     /// Measures the present job.
     #[must_use]
     pub fn meter(&self, phase: Phase) -> Arc<Meter> {

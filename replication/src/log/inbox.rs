@@ -94,11 +94,10 @@ impl Inbox {
         Ok(inbox)
     }
 
-    /// Compresses the segments that it begins from now on. [`read`](super::read) and release 0.4.0 cannot read those.
+    /// Whether the segments that begin from now on are compressed. [`read`](super::read) and release 0.4.0 cannot read those.
     #[doc(hidden)]
-    #[must_use]
-    pub fn compressed(self) -> Self {
-        Self { compresses: true, ..self }
+    pub fn set_compression(&mut self, is_on: bool) {
+        self.compresses = is_on;
     }
 
     /// The position after the last appended record. Only [`Inbox::sync`] returns the durable position.

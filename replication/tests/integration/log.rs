@@ -36,6 +36,11 @@ fn pieces(log: &Path, mut at: Position, to: Position, max: usize) -> Vec<(Positi
     all
 }
 
+fn compressed(mut inbox: Inbox) -> Inbox {
+    inbox.set_compression(true);
+    inbox
+}
+
 fn ship(log: &Path, to: Position, max: usize, inbox: &mut Inbox) {
     for (at, bytes) in pieces(log, inbox.end(), to, max) {
         inbox.append(at, &bytes).unwrap();

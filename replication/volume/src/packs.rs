@@ -1,7 +1,10 @@
 //! Chunks outside their files, found by hash: the redo of a fold, and the undo of kept states.
 //!
-//! A file `pack-NUMBER` holds bare chunks. The tree of *places* maps a hash to pack, offset and length, each a big-endian
-//! `u32`. Bytes without a committed place are garbage, so a pack needs no recovery.
+//! A file `pack-NUMBER` holds chunks without headers. The tree of *places* maps a hash to pack, offset and length, each a
+//! big-endian `u32`. The highest bit of the length says that the chunk is a zstd frame. Bytes without a committed place are
+//! garbage, so a pack needs no recovery.
+
+mod codec;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -11,6 +14,7 @@ use hedgerow_replication::ChunkId;
 use hedgerow_replication::vfs::{Vfs, VfsFile};
 use rustix::io::Errno;
 
+use self::codec::Codec;
 use crate::state::CHUNK;
 use crate::tree::{Editor, Keys, Root, Trees};
 use crate::{Error, Result};
@@ -22,6 +26,15 @@ pub(crate) struct Packs {
     sizes: BTreeMap<u32, u64>,
     tail: Option<Tail>,
     sync_failed: bool,
+    codec: Codec,
+    /// Whether new chunks are compressed.
+    pub(crate) compresses: bool,
+}
+
+/// A chunk as a pack has it.
+struct Stored {
+    bytes: Vec<u8>,
+    is_compressed: bool,
 }
 
 /// The pack that takes new chunks.
@@ -36,7 +49,8 @@ impl Packs {
     pub(crate) fn open(vfs: Arc<dyn Vfs>, places: Editor) -> Result<Self> {
         let files = vfs.list("")?.into_iter();
         let sizes = files.filter_map(|it| Some((number(&it.name)?, it.len_bytes))).collect();
-        Ok(Self { vfs, places, sizes, tail: None, sync_failed: false })
+        let codec = Codec::default();
+        Ok(Self { vfs, places, sizes, tail: None, sync_failed: false, codec, compresses: false })
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
@@ -52,7 +66,11 @@ impl Packs {
     /// A damaged chunk counts as missing, so the next `put` replaces it.
     pub(crate) fn get(&self, id: &ChunkId) -> Result<Option<Vec<u8>>> {
         let Some(place) = self.places.get(&id.0)? else { return Ok(None) };
-        Ok(self.read(decode(&place)?)?.filter(|bytes| ChunkId::of(bytes) == *id))
+        let bytes = match self.read(decode(&place)?)? {
+            Some(Stored { bytes, is_compressed: true }) => self.codec.decompress(&bytes)?,
+            stored => stored.map(|stored| stored.bytes),
+        };
+        Ok(bytes.filter(|bytes| ChunkId::of(bytes) == *id))
     }
 
     /// Unlike `get`, this does not notice damage.
@@ -61,7 +79,11 @@ impl Packs {
     }
 
     pub(crate) fn put(&mut self, id: &ChunkId, bytes: &[u8]) -> Result<()> {
-        if self.get(id)?.is_some() { Ok(()) } else { self.append(&id.0, bytes) }
+        if self.get(id)?.is_some() {
+            return Ok(());
+        }
+        let compressed = if self.compresses { self.codec.compress(bytes)? } else { None };
+        self.append(&id.0, compressed.as_deref().unwrap_or(bytes), compressed.is_some())
     }
 
     /// Makes all chunks durable, and returns the places to commit.
@@ -122,9 +144,9 @@ impl Packs {
             let (hash, place) = row?;
             let place = decode(&place)?;
             if sparse.contains_key(&place[0])
-                && let Some(bytes) = self.read(place)?
+                && let Some(Stored { bytes, is_compressed }) = self.read(place)?
             {
-                self.append(&hash, &bytes)?;
+                self.append(&hash, &bytes, is_compressed)?;
             }
         }
         Ok(())
@@ -134,21 +156,21 @@ impl Packs {
         let mut used: BTreeMap<_, _> = self.sizes.keys().map(|pack| (*pack, 0)).collect();
         for row in self.places.range(Keys::all()) {
             let [pack, _, len] = decode(&row?.1)?;
-            used.entry(pack).and_modify(|used| *used += u64::from(len));
+            used.entry(pack).and_modify(|used| *used += u64::from(len & !COMPRESSED));
         }
         Ok(used)
     }
 
-    fn read(&self, [pack, offset, len]: [u32; 3]) -> Result<Option<Vec<u8>>> {
-        let mut bytes = vec![0; CHUNK.min(len.into()) as usize];
+    fn read(&self, [pack, offset, len]: [u32; 3]) -> Result<Option<Stored>> {
+        let mut bytes = vec![0; CHUNK.min((len & !COMPRESSED).into()) as usize];
         match self.vfs.open(&name(pack)).and_then(|file| file.read_at(offset.into(), &mut bytes)) {
-            Ok(()) => Ok(Some(bytes)),
+            Ok(()) => Ok(Some(Stored { bytes, is_compressed: len & COMPRESSED != 0 })),
             Err(error) if is_loss(&error) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn append(&mut self, hash: &[u8], bytes: &[u8]) -> Result<()> {
+    fn append(&mut self, hash: &[u8], bytes: &[u8], is_compressed: bool) -> Result<()> {
         if self.tail.as_ref().is_some_and(|tail| tail.end >= PACK_BYTES) {
             self.close_tail()?;
         }
@@ -161,7 +183,8 @@ impl Packs {
                 none.insert(Tail { pack, file, end: 0, synced_end: 0 })
             }
         };
-        let place = [tail.pack, tail.end, bytes.len() as u32];
+        let flag = if is_compressed { COMPRESSED } else { 0 };
+        let place = [tail.pack, tail.end, bytes.len() as u32 | flag];
         tail.file.write_at(tail.end.into(), bytes)?;
         tail.end += bytes.len() as u32;
         self.sizes.insert(tail.pack, tail.end.into());
@@ -197,5 +220,38 @@ fn decode(place: &[u8]) -> Result<[u32; 3]> {
 }
 
 const PREFIX: &str = "pack-";
+const COMPRESSED: u32 = 1 << 31;
 const PACK_BYTES: u32 = if cfg!(test) { 128 << 10 } else { 32 << 20 };
 const SECTOR_BYTES: u32 = 4096;
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::vfs::MemVfs;
+    use hedgerow_testkit::random_bytes;
+
+    use super::*;
+
+    #[test]
+    fn compressed_chunks_outlast_a_compaction_and_a_damaged_one_counts_as_missing() {
+        let vfs = MemVfs::new(0);
+        let trees = Trees::open(Arc::new(vfs.clone())).unwrap();
+        let mut packs = Packs::open(Arc::new(vfs.clone()), trees.edit(&Root::default())).unwrap();
+        packs.compresses = true;
+
+        let (text, noise) = (b"text".repeat(4096), random_bytes(1, CHUNK as usize));
+        let ids = [&text, &noise].map(|bytes| ChunkId::of(bytes));
+        packs.put(&ids[0], &text).unwrap();
+        let text_bytes = packs.file_bytes();
+        packs.put(&ids[1], &noise).unwrap();
+        assert!(text_bytes < 100 && packs.file_bytes() == text_bytes + CHUNK);
+        assert_eq!(packs.get(&ids[1]).unwrap(), Some(noise));
+
+        packs.retain(&trees, [Ok(ids[0])].into_iter()).unwrap();
+        packs.compact(u64::MAX).unwrap();
+        packs.remove_unused().unwrap();
+        assert_eq!((packs.file_bytes(), packs.get(&ids[0]).unwrap()), (text_bytes, Some(text)));
+
+        vfs.flip_bit("pack-1", 0, 0);
+        assert_eq!(packs.get(&ids[0]).unwrap(), None);
+    }
+}

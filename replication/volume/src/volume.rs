@@ -130,6 +130,12 @@ impl Volume {
         self.now_unix_s = unix_s;
     }
 
+    /// Whether chunks that go into the packs from now on are compressed. For release 0.4.0, such a chunk is missing.
+    #[doc(hidden)]
+    pub fn set_compression(&mut self, is_on: bool) {
+        self.packs.compresses = is_on;
+    }
+
     /// When a state was first kept, in Unix seconds. `None` also if no time was set.
     pub fn kept_at(&self, id: CkptId) -> Option<u64> {
         self.record.times.get(&id).copied().filter(|time| *time > 0)

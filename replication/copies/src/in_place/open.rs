@@ -62,6 +62,9 @@ impl<'a> InPlace<'a> {
     pub(crate) fn volume(&mut self) -> Result<&mut Volume> {
         let has_folder = self.opened()?.folder.is_some();
         if !(self.own.is_attached && has_folder) {
+            let is_on = self.site.may_compress();
+            self.opened()?.volume.set_compression(is_on);
+
             // A folder cannot move while a file server is mounted over it.
             let cannot_move =
                 has_folder && self.site.is_live() && links::is_served(&self.site.service);

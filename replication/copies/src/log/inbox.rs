@@ -28,6 +28,7 @@ use crate::damage::confirmed::Confirmed;
 use crate::layout::LogFolder;
 use crate::locked;
 use crate::queue::StoreWorkers;
+use crate::site::Site;
 use crate::state::ckpt;
 use crate::storage::give_way::reclaim_space_for_log;
 
@@ -80,13 +81,13 @@ impl Inboxes {
         let mailbox = Mutex::new(Mailbox { held, failed_base, ..Mailbox::default() });
         let (posted, receipt) = Default::default();
         let bases = Bases::of(&self.stores, instance);
-        let session = Arc::new(Session { epoch, bases, mailbox, posted, receipt });
+        let site = self.stores.of(instance).map_err(io::Error::other)?.site;
+        let session = Arc::new(Session { epoch, site, bases, mailbox, posted, receipt });
 
-        let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
-            let Some(_locked) = own.lock_unless_closed(&lock) else { return };
+            let Some(_locked) = own.lock_unless_closed(&own.site.inbox_lock) else { return };
             if let Err(error) = own.run(&folder) {
                 let mut warned = locked(&warned);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
@@ -144,6 +145,7 @@ impl Drop for Inboxes {
 #[derive(Debug)]
 pub struct Session {
     epoch: u64,
+    site: Arc<Site>,
     bases: Bases,
     mailbox: Mutex<Mailbox>,
     /// Wakes the thread.
@@ -334,6 +336,7 @@ impl Session {
             if last_held.replace(held) != Some(held) {
                 let has_failed = self.mailbox().failed_base == Some(held);
                 base = (!has_failed && self.bases.has_volume()).then_some(held);
+                inbox.set_compression(self.site.may_compress());
             }
 
             reclaim_space_for_log(folder.path(), arrived.iter().map(stored_bytes).sum());
@@ -469,7 +472,7 @@ fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
     if let Some((before, _)) = older {
         log::remove_before(&folder.inbox(), before)?;
     }
-    Ok(Inbox::open(&folder.inbox(), held)?.compressed())
+    Ok(Inbox::open(&folder.inbox(), held)?)
 }
 
 #[cfg(test)]
@@ -492,7 +495,8 @@ mod tests {
         let (posted, receipt) = Default::default();
         let (stores, _) = StoreWorkers::open(top.path()).unwrap();
         let bases = Bases::of(&stores, &crate::tests::shop());
-        let session = Session { epoch: 1, bases, mailbox, posted, receipt };
+        let site = stores.of(&crate::tests::shop()).unwrap().site;
+        let session = Session { epoch: 1, site, bases, mailbox, posted, receipt };
         let mut receipts = session.receipt.subscribe();
         let thread = std::thread::spawn(move || session.write(&folder));
         assert!(receipts.wait_for(|it| it.synced.is_some()).await.is_ok());

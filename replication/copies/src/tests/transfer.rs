@@ -274,7 +274,9 @@ async fn a_board_keeps_its_format_until_a_new_program_is_committed() {
     let is_on_trial = Arc::new(AtomicBool::new(true));
     workers.set_board(ProgramTrial(is_on_trial.clone()));
     assert!(!on(&queue, |worker| worker.site.accepts_in_place()).await);
+    assert!(!queue.site.may_compress());
     is_on_trial.store(false, Ordering::Release);
+    assert!(queue.site.may_compress());
     assert!(on(&queue, |worker| worker.site.accepts_in_place()).await);
     // A later trial goes back to a release that knows the volume.
     on(&queue, |worker| worker.storage.volume().map(drop)).await.unwrap();

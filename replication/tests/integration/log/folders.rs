@@ -14,7 +14,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_testkit::temp_dir;
 
 use super::service::Service;
-use super::{assert_same, full_capture, ship, start};
+use super::{assert_same, compressed, full_capture, ship, start};
 use crate::common::{MemoryDir, ckpt};
 
 /// A sink that lets the service run in the middle of a scan.
@@ -90,7 +90,7 @@ fn check(dir: &Path, seed: u64) {
     let (mut service, mut chunks) = (Service::new(dir, seed), MemChunks::default());
     let states = run_and_capture(&mut service, &mut chunks, seed);
     let (end, state) = (service.writer.flush().unwrap(), service.rng.pick(&states).clone());
-    let mut inbox = Inbox::open(&dir.join("inbox"), states[0].ckpt).unwrap().compressed();
+    let mut inbox = compressed(Inbox::open(&dir.join("inbox"), states[0].ckpt).unwrap());
     ship(&service.log, end, *service.rng.pick(&[1, 3_000, 1 << 20]), &mut inbox);
     let (copy, options) = (dir.join("copy"), RestoreOptions::default());
     restore(&state, &chunks, &copy, options).unwrap();

@@ -10,7 +10,7 @@ use hedgerow_replication::log::{
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_testkit::random_bytes;
 
-use super::{framed, start, write};
+use super::{compressed, framed, start, write};
 use crate::common::{MemoryDir, ckpt};
 
 /// An inbox with one segment.
@@ -24,7 +24,7 @@ struct Received {
 impl Received {
     fn new() -> Self {
         let scratch = MemoryDir::new();
-        let inbox = Inbox::open(&scratch.join(""), ckpt(1)).unwrap().compressed();
+        let inbox = compressed(Inbox::open(&scratch.join(""), ckpt(1)).unwrap());
         Self { scratch, inbox, records: Vec::new() }
     }
 
@@ -47,7 +47,7 @@ impl Received {
     }
 
     fn reopen(&mut self) {
-        self.inbox = Inbox::open(&self.scratch.join(""), ckpt(1)).unwrap().compressed();
+        self.inbox = compressed(Inbox::open(&self.scratch.join(""), ckpt(1)).unwrap());
         self.records.truncate(self.inbox.end().offset as usize);
     }
 

@@ -7,7 +7,7 @@ use hedgerow_replication::log::{INBOX_BYTES_MAX, Inbox, LogError, Position, Writ
 use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
 use hedgerow_testkit::random_bytes;
 
-use super::{pieces, segment_of, start, write};
+use super::{compressed, pieces, segment_of, start, write};
 use crate::common::{MemoryDir, ckpt};
 
 type Pieces = Vec<(Position, Vec<u8>)>;
@@ -33,7 +33,7 @@ fn open(disk: &MemVfs) -> Result<Inbox, LogError> {
 /// Appends all pieces, and syncs after each `every` pieces. `receipt` gets the last position that was acknowledged as
 /// durable.
 fn send(disk: &MemVfs, all: &Pieces, every: usize, receipt: &mut Position) -> Result<(), LogError> {
-    send_to(open(disk)?.compressed(), all, every, receipt)
+    send_to(compressed(open(disk)?), all, every, receipt)
 }
 
 fn send_to(

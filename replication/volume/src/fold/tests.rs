@@ -107,6 +107,7 @@ impl Board {
         let (vfs, disk) = (MemVfs::new(seed), MemFs::new(seed));
         let fs = real.unwrap_or_else(|| Arc::new(disk.clone()));
         let mut volume = Volume::open(Arc::new(vfs.clone()), fs.clone()).unwrap();
+        volume.set_compression(seed % 2 == 1);
         volume.rescan(&Scan::default()).unwrap();
         let source = Source { edits: Edits::new(seed), reads: Cell::new(0) };
         Self { volume, vfs, fs, disk, source }

@@ -264,7 +264,8 @@ impl Run {
             top.path().join(name)
         });
         let (vfs, fs) = (MemVfs::new(seed), OsFs::open(&folder, &limbo, RestoreOptions::default()));
-        let volume = Volume::open(Arc::new(vfs.clone()), Arc::new(fs.unwrap())).unwrap();
+        let mut volume = Volume::open(Arc::new(vfs.clone()), Arc::new(fs.unwrap())).unwrap();
+        volume.set_compression(seed % 2 == 1);
         let (guard, log) = (Guard::start(guard), Writer::new(&log).unwrap());
         let (random, kept) = (Edits::new(seed), BTreeMap::new());
         let mut run = Self {

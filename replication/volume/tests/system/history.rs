@@ -230,7 +230,9 @@ impl History {
     fn open(&self) -> Result<Volume> {
         let top = self.reader.card.path();
         let fs = OsFs::open(&top.join("live"), &top.join("limbo"), RestoreOptions::default())?;
-        Volume::open(self.vfs(), Arc::new(fs))
+        let mut volume = Volume::open(self.vfs(), Arc::new(fs))?;
+        volume.set_compression(true);
+        Ok(volume)
     }
 
     fn vfs(&self) -> Arc<OsVfs> {
