@@ -212,12 +212,8 @@ impl Inbox {
             }
 
             let found = segment.scan(0, u64::MAX, |_, _| Ok::<_, LogError>(()))?;
+            // A damaged record takes the other records of its frame along.
             let end = segment.place_of(found.offset)?;
-            if end.offset != found.offset {
-                let at = Position { state: id, offset: found.offset };
-                return Err(LogError::Damaged { at, why: "was stored with a wrong checksum" });
-            }
-
             let stray_bytes = segment.stray_bytes(end.stored_at)?;
             let encoder = segment.is_compressed().then(Encoder::new).transpose();
             let encoder = encoder.map_err(io_err("open", id))?;
@@ -225,9 +221,11 @@ impl Inbox {
                 Tail { file_bytes: segment.len_bytes, end, encoder, ..Tail::new(id, segment.file) };
             self.tail.insert(tail).repair(stray_bytes).map_err(io_err("repair", id))?;
             self.dropped_bytes += stray_bytes;
-            self.end.offset = found.offset;
+            self.end.offset = end.offset;
 
-            let Some(next) = found.next else { return Ok(()) };
+            let Some(next) = found.next.filter(|_| end.offset == found.offset) else {
+                return Ok(());
+            };
             id = next;
         }
     }

@@ -284,10 +284,12 @@ impl Segment {
         }
 
         // A long record has several frames, and the first ones may be intact.
-        let intact_bytes = match self.decoder {
-            Some(_) => self.read(offset, &mut vec![0; RECORD_BYTES_MAX])?,
-            None => 0,
-        };
+        let mut intact = vec![0; if self.is_compressed() { RECORD_BYTES_MAX } else { 0 }];
+        let intact_bytes = self.read(offset, &mut intact)?;
+        let is_incomplete = intact_bytes < record::length(&intact[..intact_bytes]).unwrap_or(1);
+        if self.is_compressed() && !is_incomplete {
+            return Ok(true);
+        }
         let unreadable = self.place_of(offset + intact_bytes as u64)?;
         Ok(!self.is_torn_at(unreadable.stored_at)?)
     }

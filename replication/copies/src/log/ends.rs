@@ -49,8 +49,12 @@ impl LogFolder {
 
     /// The end of the received log after the state `id`.
     fn received_after(&self, id: CkptId) -> Position {
-        let read = log::for_each_change(&self.inbox(), id, None, |_, _| Ok::<_, LogError>(()));
-        read.map_or(Position::of(id), |read| read.end)
+        let mut reached = Position::of(id);
+        let read = log::for_each_change(&self.inbox(), id, None, |at, _| {
+            reached = at;
+            Ok::<_, LogError>(())
+        });
+        read.map_or(reached, |read| read.end)
     }
 }
 

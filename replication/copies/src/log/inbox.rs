@@ -331,7 +331,7 @@ impl Session {
             };
             inbox.skip_to(held);
             if let Some(before) = last_held.filter(|before| *before != held) {
-                remove_old_segments(folder, inbox, before, held)?;
+                remove_old_segments(folder, inbox, before, held);
             }
             if last_held.replace(held) != Some(held) {
                 let has_failed = self.mailbox().failed_base == Some(held);
@@ -436,17 +436,10 @@ fn stored_bytes((head, _): &(Records, Vec<u8>)) -> u64 {
 }
 
 /// The state `held` has followed `before`. The log of that one stays unless it is long, in case `held` cannot be read.
-fn remove_old_segments(
-    folder: &LogFolder,
-    inbox: &mut Inbox,
-    before: CkptId,
-    held: CkptId,
-) -> Result<(), InboxError> {
-    let segments = log::segments(&folder.inbox())?;
-    let mut spare = segments.into_iter().filter(|(id, _)| (before..held).contains(id));
-    let is_long = spare.any(|(_, bytes)| bytes > SPARE_BYTES_MAX);
+fn remove_old_segments(folder: &LogFolder, inbox: &mut Inbox, before: CkptId, held: CkptId) {
+    let [all, newest] = [before, held].map(|id| log::record_bytes(&folder.inbox(), id));
+    let is_long = all.saturating_sub(newest) > SPARE_BYTES_MAX;
     inbox.remove_before(if is_long { held } else { before });
-    Ok(())
 }
 
 /// Writes to a removed file still succeed, but a takeover would not find them.

@@ -162,3 +162,26 @@ fn a_check_finds_damage_and_the_log_continues_before_it() {
     let replayed = log.replay();
     assert_eq!((replayed.end, replayed.changes, replayed.dropped_bytes), (log.inbox.end(), 2, 0));
 }
+
+#[test]
+fn a_record_that_was_damaged_before_its_compression_is_reported_and_can_be_sent_again() {
+    let mut log = Received::new();
+    let first = start(1).record_of_change(write("db", 0, b"first"));
+    let second = Position { offset: first.len() as u64, ..start(1) };
+    let intact = [first, second.record_of_change(write("db", 0, b"second"))].concat();
+    let mut damaged = intact.clone();
+    *damaged.last_mut().unwrap() ^= 1;
+
+    // One frame, as the documentation describes it.
+    let (prefix, content) = (framed(start(1), &[1, 2]), zstd::bulk::compress(&damaged, 1).unwrap());
+    let lengths = [damaged.len(), content.len()].map(|it| (it as u16).to_le_bytes()).concat();
+    let header = [&[0xf2][..], &[0; 8], &lengths].concat();
+    let place = [1, 1, prefix.len() as u64].map(u64::to_le_bytes).concat();
+    let sum = blake3::hash(&[&header[..], &place].concat()).as_bytes()[..8].to_vec();
+    fs::write(log.path(), [prefix, header, sum, content, vec![0; 4096]].concat()).unwrap();
+    assert!(log.replay().end == second && log.replay().is_end_damaged);
+
+    log.reopen();
+    log.inbox.append(start(1), &intact).unwrap();
+    assert_eq!((log.replay().changes, log.replay().dropped_bytes), (2, 0));
+}
