@@ -34,7 +34,9 @@ impl Node {
     pub fn continues_folder(&self, instance: &Instance) -> bool {
         let row = self.directory.newest().and_then(|newest| newest.table.row(instance));
         row.filter(|row| row.active == self.me.id()).is_some_and(|row| {
-            self.specs.get(&row.spec).is_some_and(|spec| self.failover.continues_folder(row, spec))
+            self.specs
+                .get(&row.spec)
+                .is_some_and(|spec| self.failover.continues_folder(&self.holdings, row, spec))
         })
     }
 

@@ -65,8 +65,10 @@ pub(super) struct Sweep {
     workers: Workers,
     /// The epoch of each instance.
     pub(super) epochs: BTreeMap<Instance, Epoch>,
-    /// The instances that begin here with a given state, or in their own folder. Only their start may set the folder aside.
+    /// The instances that begin here with a given state. Their start sets the folder aside, after it has kept an undo state.
     starting: Vec<Instance>,
+    /// The instances that may continue in their folder here. Only their start decides that.
+    continuing: Vec<Instance>,
     /// The instances whose active is another board, each with the state from which its epoch has begun.
     elsewhere: BTreeMap<Instance, CheckpointId>,
     /// See [`rewound`].
@@ -262,8 +264,6 @@ impl Sweeper {
     /// None until a master has informed this board which services there are.
     pub(super) fn sweep(&self, node: &Node) -> Option<Sweep> {
         let table = table_of(node)?;
-        let waits_for_upload =
-            |row: &Row| row.active == node.id() && row.base.is_given() && !row.retiring;
         Some(Sweep {
             home: self.home.clone(),
             stores: self.stores.clone(),
@@ -272,8 +272,14 @@ impl Sweeper {
             starting: table
                 .rows
                 .iter()
-                .filter(|row| waits_for_upload(row) || node.continues_folder(&row.instance()))
+                .filter(|row| row.active == node.id() && row.base.is_given() && !row.retiring)
                 .map(|row| row.instance())
+                .collect(),
+            continuing: table
+                .rows
+                .iter()
+                .map(Row::instance)
+                .filter(|it| node.continues_folder(it))
                 .collect(),
             elsewhere: table
                 .rows
@@ -343,6 +349,7 @@ impl Sweep {
                 }
             }
             if is_due
+                && !self.continuing.contains(&instance)
                 && (self.starting.contains(&instance)
                     || !self.set_aside(&instance, epoch, abandoned))
             {

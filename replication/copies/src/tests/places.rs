@@ -147,7 +147,10 @@ async fn a_takeover_has_the_tail_and_the_base_stays() {
 
 #[tokio::test]
 async fn a_former_active_continues_in_its_folder_unless_its_writes_are_superseded() {
-    for (note, expected) in [(None, "new"), (Some(Superseded::Unpassed), "old")] {
+    let on_trial = Some(Superseded::Unpassed);
+    for (continues, note, expected) in
+        [(true, None, "new"), (true, on_trial, "old"), (false, None, "old")]
+    {
         let board = Board::new(SMALL).await;
         board.start(3).await;
         on(&board.queue, |worker| worker.storage.before_change(Path::new("orders"))).await.unwrap();
@@ -155,8 +158,9 @@ async fn a_former_active_continues_in_its_folder_unless_its_writes_are_supersede
         let service = board.home.service();
         note.iter().for_each(|note| note.note(&service, Epoch(3)).unwrap());
 
-        on(&board.queue, |worker| {
-            worker.continues_folder = true;
+        // The file of the service may change between these two steps.
+        on(&board.queue, move |worker| {
+            (worker.replays_log, worker.continues_folder) = (true, continues);
             worker.before_restore(Epoch(5), id(3, 1), true).unwrap();
         })
         .await;
@@ -168,7 +172,7 @@ async fn a_former_active_continues_in_its_folder_unless_its_writes_are_supersede
             assert!(mark.epoch == Epoch(5) && !mark.lost_power());
             EpochMarker { boot: "earlier".to_owned(), ..mark }.write(&service).unwrap();
         }
-        assert_eq!(set_aside(&board.home, "restored").len(), usize::from(note.is_some()));
+        assert_eq!(set_aside(&board.home, "newer"), vec!["new"; usize::from(expected == "old")]);
     }
 }
 

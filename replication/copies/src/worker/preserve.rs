@@ -47,8 +47,7 @@ use crate::worker::StoreWorker;
 /// of such a state.
 const SINCE: &str = "user.hedgerow.since";
 /// Describes a folder of an epoch before [`SINCE`].
-const BEFORE_SINCE: &str =
-    "the files that the service had here before it was taken over, removed or recovered";
+const BEFORE_SINCE: &str = "the files that the service had here before it was taken over, removed or recovered, perhaps with writes that it lacks";
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
 
@@ -122,7 +121,7 @@ impl StoreWorker {
     }
 
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
-    /// newer than `base`, unless the service [continues with it](Self::continues_folder).
+    /// newer than `base`, unless the service may [continue with it](Self::continues_folder): its start decides that.
     pub fn before_restore(
         &mut self,
         epoch: Epoch,
@@ -139,8 +138,9 @@ impl StoreWorker {
         if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
             self.since = Some(epoch);
         }
-        let stays = continues_folder && self.has_folder_after(base, epoch).unwrap_or(false);
-        if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch && !stays) {
+        if let Some(last_run) =
+            last_run.filter(|last_run| *last_run >= base.epoch && !continues_folder)
+        {
             Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
 
@@ -155,13 +155,11 @@ impl StoreWorker {
         }
     }
 
-    /// Whether a start of `epoch` from the state `id` continues in the state folder instead.
+    /// Whether a start of `epoch` from the state `id` continues in the state folder, which has the writes after that state.
     pub(super) fn keeps_folder(&self, id: CheckpointId, epoch: Epoch) -> Result<bool, FolderError> {
-        Ok(self.continues_folder && self.has_folder_after(id, epoch)?)
-    }
-
-    /// Whether the state folder has the state `id` and the writes after it.
-    fn has_folder_after(&self, id: CheckpointId, epoch: Epoch) -> Result<bool, FolderError> {
+        if !self.continues_folder {
+            return Ok(false);
+        }
         let service = &self.site.service;
         let is_of_run = |mark: &EpochMarker| mark.epoch == id.epoch || mark.epoch == epoch;
         let Some(mark) = EpochMarker::read(service)?.filter(is_of_run) else { return Ok(false) };
@@ -363,7 +361,8 @@ impl StoreWorker {
 
     fn why_store(&mut self, unsaved_copy: Option<CheckpointId>) -> Why {
         let stored = self.storage.stored_states().unwrap_or_default();
-        let undo = self.storage.catalog.undo_list().states.into_iter().map(|state| state.id);
+        let list = self.storage.catalog.undo_list();
+        let undo = list.states.into_iter().chain(list.before_takeovers).map(|state| state.id);
         let states = stored.into_iter().take(STATES_KEPT_MAX).chain(undo);
         let why = self.site.why_states(states, "of the removed service");
         Why { origin: unsaved_copy.map(Origin::of_copy), ..why }
@@ -546,6 +545,16 @@ pub(super) fn before_begin(
     epoch: Epoch,
     begin: Begin,
 ) -> Result<(), FolderError> {
+    // The service is to have the writes after that state. If only its folder has them, that is kept or set aside.
+    let service = &worker.site.service;
+    if let (Begin::From(id), Some(mark)) = (begin, EpochMarker::read(service)?)
+        && worker.replays_log
+        && (id.epoch..epoch).contains(&mark.epoch)
+        && !worker.keeps_folder(id, epoch)?
+    {
+        Superseded::Newer.note(service, mark.epoch).map_err(failed(service))?;
+    }
+
     let next = match begin {
         Begin::From(id) if worker.site.is_live() => match worker.storage.state(id) {
             // The start fails and replaces nothing.

@@ -126,9 +126,10 @@ pub fn begin(
     }
 
     // Otherwise the prepared folder is kept, if it holds what that version wrote.
+    let continues = next.continues || worker.continues_folder;
     let has_written = |(_, written_in): &(Digest16, Epoch)| {
         *written_in == epoch
-            || (next.continues && matches!(begin, Begin::From(id) if id.epoch == *written_in))
+            || (continues && matches!(begin, Begin::From(id) if id.epoch == *written_in))
     };
     if let Some(writer) = writer_to_keep.filter(has_written)
         && let Err(why) = keep(worker, writer, next)

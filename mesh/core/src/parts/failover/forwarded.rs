@@ -80,7 +80,7 @@ impl Failover {
                 if !at.is_given() && !ctx.holdings.own(&instance).any(|id| id == *at) {
                     return lacks(service, Some(*at));
                 }
-                self.recoveries.forget(ctx, &instance);
+                self.recoveries.cancel_order(ctx, &row);
                 if let Some(assignment) = self.assignments.get_mut(&instance) {
                     let until = ctx.now + FORWARDED_TIMEOUT;
                     assignment.data.restoring = Some((*at, until));

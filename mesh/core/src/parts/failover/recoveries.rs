@@ -12,6 +12,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, ServiceSpec};
+use crate::state::holdings::Holdings;
 use crate::state::table::Row;
 
 #[derive(Debug, Default)]
@@ -47,7 +48,14 @@ impl Recoveries {
         has_epoch && (row.previous == Epoch::default() || row.is_taken_over())
     }
 
-    pub(super) fn forget(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+    /// Forgets a recovery of this row that has not begun its epoch yet.
+    pub(super) fn cancel_order(&mut self, ctx: &mut CallContext<'_>, row: &Row) {
+        if !self.has_led_to(row) {
+            self.forget(ctx, &row.instance());
+        }
+    }
+
+    fn forget(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         if self.0.remove(instance).is_some_and(|it| it.is_in_journal) {
             ctx.persist(Record::Recovers(instance.clone(), None), Purpose::Memory);
         }
@@ -73,9 +81,17 @@ pub(super) fn relies_on_fsyncs(spec: &ServiceSpec) -> bool {
 }
 
 impl Failover {
-    /// Whether the epoch of `row` continues in the folder in which this board has captured its base.
-    pub(crate) fn continues_folder(&self, row: &Row, spec: &ServiceSpec) -> bool {
-        self.recoveries.has_led_to(row) && relies_on_fsyncs(spec)
+    /// Whether the epoch of `row` continues in the folder in which this board has captured its base. A base that it has
+    /// only fetched is newer than its folder, as after a start from an old image.
+    pub(crate) fn continues_folder(
+        &self,
+        holdings: &Holdings,
+        row: &Row,
+        spec: &ServiceSpec,
+    ) -> bool {
+        let lineage = holdings.lineages.get(&row.instance());
+        let has_captured_base = lineage.is_some_and(|it| it.note.captured >= row.base);
+        self.recoveries.has_led_to(row) && relies_on_fsyncs(spec) && has_captured_base
     }
 
     /// Restores the recoveries from the journal. Call it before the assignments are restored.

@@ -413,7 +413,10 @@ fn a_former_active_continues_in_its_folder_if_its_successor_has_lost_the_tail() 
 
         let (epoch, previous) = (row.next_epoch(row.generation), row.epoch);
         let next = Row { epoch, previous, active: bench.me, released: false, lost: false, ..row };
-        assert_eq!(bench.failover.continues_folder(&next, &service), !released);
+        let continues =
+            |row| bench.failover.continues_folder(&bench.test_board.holdings, row, &service);
+        let fetched = Row { base: state(2, 41), ..next.clone() };
+        assert_eq!((continues(&next), continues(&fetched)), (!released, false));
         assert_eq!(bench.test_board.holdings.lineages[&kv()].note.preserve, None);
     }
 }
