@@ -18,7 +18,7 @@ use crate::operations::states::export::{self, Archived};
 use crate::operations::states::output::is_stdout;
 use crate::operations::states::{At, ask, at};
 
-const GIVEN_STATES: &str = "A state 0.NUMBER comes from an import, a backup or an update. It is \
+const GIVEN_STATES: &str = "A state 0.NUMBER comes from an import, a backup, a restore or an update. It is \
                             listed last, whatever its time.";
 
 /// Lists the states of a service that can be restored, with their times and boards.

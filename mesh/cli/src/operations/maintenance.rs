@@ -200,7 +200,8 @@ async fn age_of_copy(context: &Context, service: &ShortName, board: &str) -> Opt
         .max()?;
 
     Some(format!(
-        "The newest state of {service} on {} is of {}. It may lack all later writes.",
+        "The newest state of {service} on {} is of {}. It may lack all later writes. With the write log, \
+         the service keeps those that this board has.",
         board.name,
         states::local(newest)
     ))

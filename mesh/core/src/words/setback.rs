@@ -20,7 +20,7 @@ pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) 
         Setback::LostWrites { instance, by } => {
             let text = format!(
                 "{instance} may lack writes: it continued on {by} with older data, after a forced recovery or \
-                 from an old image of a card. {name} has the newer data, and sets it aside"
+                 from an old image of a card. {name} came back with the newer data, to be set aside until you prune it"
             );
             lost_writes(instance, me, text, terms)
         }

@@ -266,7 +266,7 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
 fn restored(name: &str, base: CheckpointId) -> String {
     match base.is_given() {
         true => format!("{name} went back to a state from a backup, an update or another board"),
-        false => format!("{name} went back to its state {}.{}", base.epoch.0, base.seq),
+        false => format!("{name} began again from its state {}.{}", base.epoch.0, base.seq),
     }
 }
 
