@@ -36,6 +36,23 @@ pub(crate) struct Sender {
     pub(crate) reported: Reported,
     /// The targets for which a batch or its receipt is in transit.
     pub(crate) busy: BTreeSet<NodeId>,
+    /// The fsyncs that have left on a direct link: ticket, target, and the end of their records.
+    pub(crate) direct: Vec<(u64, NodeId, lineage::Position)>,
+}
+
+impl Sender {
+    /// The newest ticket that the ledger answers, or a receipt on the direct link.
+    pub(crate) fn take_answer(&mut self) -> Option<u64> {
+        let is_confirmed = |(_, target, end): &&(u64, NodeId, lineage::Position)| {
+            let receipt = self.ledger.receipts.get(target);
+            receipt.is_some_and(|it| it >= end && it.parts().0 == end.parts().0)
+        };
+        let direct = self.direct.iter().filter(is_confirmed).map(|(ticket, ..)| *ticket).max();
+
+        let answer = self.ledger.take_answer().max(direct);
+        self.direct.retain(|(ticket, ..)| Some(*ticket) > answer);
+        answer
+    }
 }
 
 fn for_node(position: Position) -> lineage::Position {

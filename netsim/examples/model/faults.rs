@@ -60,6 +60,8 @@ pub(crate) enum Fault {
     ReadyWithAnyState,
     /// During a switch, an fsync needs only the filled board (rule `both-while-switching`).
     SwitchDropsTheStandby,
+    /// The direct link stays open when fsyncs need a second board (rule `direct-only-to-the-sole-need`).
+    DirectLinkStaysOpen,
     /// The board that gives the only vote away writes the last table itself (rule `vote-moves-first`, like the next two).
     GiverEndsTheMove,
     /// The only voter sends a table before its own disk has it.
@@ -108,7 +110,8 @@ impl Fault {
             | Self::UnreadyKeepsTheRevision
             | Self::ClaimsBeforeDurable
             | Self::ReadyWithAnyState
-            | Self::SwitchDropsTheStandby => super::FSYNCS,
+            | Self::SwitchDropsTheStandby
+            | Self::DirectLinkStaysOpen => super::FSYNCS,
             Self::ReadyOnOwnLease | Self::ReadyBeforeRowIsDurable | Self::CountsTheLongestLease => {
                 super::SOLE
             }

@@ -41,6 +41,8 @@ pub(crate) struct State {
     written: u8,
     /// The last write that an answered fsync covers.
     answered: u8,
+    /// The target to which an fsync behind the write has left on a direct link. It survives the agent.
+    direct: Option<u8>,
     /// The last write that each target can reproduce.
     held: [u8; 2],
     is_taken_over: bool,
@@ -87,6 +89,9 @@ pub(crate) enum Claim {
 pub(crate) enum Event {
     Write,
     Answer,
+    /// An fsync leaves on the direct link to a target.
+    SendDirectly(u8),
+    AnswerDirectly,
     /// A state or a piece of the log becomes durable on a target.
     Copy(u8),
     Receipt(u8),
@@ -125,6 +130,7 @@ impl Model for Fsyncs {
         events.extend([Event::Write, Event::Answer, Event::Join, Event::Stall, Event::Promise]);
         events.extend([Event::Sync, Event::Restart, Event::Take]);
         events.extend([0, 1].into_iter().flat_map(|it| [Event::Copy(it), Event::Receipt(it)]));
+        events.extend([Event::SendDirectly(0), Event::SendDirectly(1), Event::AnswerDirectly]);
         events.extend(CLAIMS.into_iter().flat_map(|it| [Event::Claim(it), Event::Decide(it)]));
         events.extend([false, true].map(Event::Change));
         events.extend((state.agent.journal.row + 1..=state.chosen).map(Event::Learn));
@@ -138,6 +144,11 @@ impl Model for Fsyncs {
                 let needed = (0..2).filter(|target| self.needs(state, *target));
                 let receipts = needed.map(|target| state.agent.receipts[usize::from(target)]);
                 next.answered = state.answered.max(receipts.min().unwrap_or(state.written));
+            }
+            Event::SendDirectly(target) => next.direct = Some(self.link_to(state, target)?),
+            Event::AnswerDirectly => {
+                let target = next.direct.take()?;
+                next.answered = state.answered.max(state.held[usize::from(target)]);
             }
             Event::Copy(target) => {
                 let held = &mut next.held[usize::from(target)];
@@ -202,6 +213,12 @@ impl Fsyncs {
             || self.lacks(Fault::SwitchDropsTheStandby) && row.has_new_target && has_promised
             || agent.has_given_up;
         joins || row.is_ready && !is_dropped || !row.has_new_target && has_promised
+    }
+
+    /// The target, if an fsync behind the write may leave on a link to it. In the core: `Ledger::direct_target`.
+    fn link_to(&self, state: &State, target: u8) -> Option<u8> {
+        let is_alone = !self.needs(state, 1 - target) || self.lacks(Fault::DirectLinkStaysOpen);
+        (state.written > state.answered && self.needs(state, target) && is_alone).then_some(target)
     }
 
     /// Records that the joining board has all writes that were acknowledged without it. In the core: `persist_ready_intent`,
@@ -311,6 +328,8 @@ pub(crate) fn sentence(event: Event, next: &State) -> String {
     let text = match event {
         Event::Write => format!("the service makes write {}", next.written),
         Event::Answer => format!("a answers an fsync behind write {}", next.answered),
+        Event::SendDirectly(it) => format!("an fsync leaves on the direct link to {}", name(it)),
+        Event::AnswerDirectly => format!("a receipt on that link answers write {}", next.answered),
         Event::Copy(it) => format!("{} has write {}", name(it), next.held[usize::from(it)]),
         Event::Receipt(it) => format!("the receipt of {} arrives", name(it)),
         Event::Join => "a begins to need the board that is to become ready".to_owned(),

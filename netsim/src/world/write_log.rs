@@ -102,11 +102,21 @@ impl World {
             }
         }
         self.later(now + gap, Task::Fsync(board, instance.clone(), serial));
+        self.send_directly(board, instance);
         self.push_log(board, instance);
         self.answer_fsyncs(board, instance);
         if self.feed(board, instance).is_some_and(|it| it.sender.ledger.is_bypassed()) {
             self.report_log(board, instance);
         }
+    }
+
+    /// The newest fsync takes the direct link, if there is one. The receipt of that board then answers it, whichever boards
+    /// fsyncs need by then.
+    fn send_directly(&mut self, board: BoardIndex, instance: &Instance) {
+        let Some(Feed { server, sender, .. }) = self.feed(board, instance) else { return };
+        let end = sender.ledger.end().filter(|_| !sender.ledger.is_bypassed());
+        let sent = server.newest_ticket().zip(sender.ledger.direct_target()).zip(end);
+        sender.direct.extend(sent.map(|((ticket, target), end)| (ticket, target, end)));
     }
 
     /// The agent sends what is new, and reports the status of the log to its node.
@@ -223,6 +233,7 @@ impl World {
         }
         if sender.run.replace(point.run) != Some(point.run) {
             sender.ledger.on_server_end();
+            sender.direct.clear();
         }
         sender.ledger.on_progress(&server.flush(point), now);
         (sender.epoch == epoch).then_some(Feed { server, sender, run: point.run, now })
@@ -382,9 +393,7 @@ impl World {
     /// Answers the fsyncs that the ledger releases.
     fn answer_fsyncs(&mut self, board: BoardIndex, instance: &Instance) {
         let Some(Feed { server, sender, run, .. }) = self.feed(board, instance) else { return };
-        let Some(writes) = sender.ledger.take_answer().and_then(|it| server.answer(it)) else {
-            return;
-        };
+        let Some(writes) = sender.take_answer().and_then(|it| server.answer(it)) else { return };
         let shim = self.board(board).host.shims.get(instance);
         let is_local = shim.is_some_and(|it| it.fsync == Some(Fsync::Local));
         // A paused service tells no client. If it continues, its next fsync covers these writes.

@@ -108,6 +108,11 @@ impl Server {
         self.waiting.len()
     }
 
+    /// The sequence number of the newest fsync, if that has no answer.
+    pub(crate) fn newest_ticket(&self) -> Option<u64> {
+        self.waiting.last().map(|_| self.answered + self.waiting.len() as u64)
+    }
+
     /// Answers all fsyncs up to this one. Returns the writes that it covers.
     pub(crate) fn answer(&mut self, ticket: u64) -> Option<u64> {
         let count = ticket - std::mem::replace(&mut self.answered, ticket);

@@ -172,9 +172,10 @@ impl Ledger {
             server.on_fsync(progress.ticket, now);
         }
 
-        // The server itself answers an fsync that has failed.
+        // The server itself answers an fsync that has failed, or whose receipt has come on the direct link.
         let ended = server.waiting.partition_point(|fsync| fsync.ticket <= progress.answered);
-        server.waiting.drain(..ended);
+        let newest = server.waiting.drain(..ended).filter_map(|fsync| fsync.at).max();
+        server.answered = server.answered.max(newest);
     }
 
     /// The file server has ended, and its fsyncs with it.
@@ -295,6 +296,15 @@ impl Ledger {
             newest = Some(fsync.ticket);
         }
         newest
+    }
+
+    /// The board whose receipts the file server may take itself. Close its link before a change of this value takes effect
+    /// (rule `direct-only-to-the-sole-need`).
+    #[doc(hidden)]
+    pub fn direct_target(&self) -> Option<NodeId> {
+        let FsyncNeed::Boards(boards) = &self.need else { return None };
+        let [board] = boards[..] else { return None };
+        (self.has_server() && self.receipts.contains_key(&board)).then_some(board)
     }
 
     /// Whether a file server is connected.

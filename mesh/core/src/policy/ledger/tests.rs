@@ -252,3 +252,16 @@ fn a_board_that_lacks_freed_records_gets_one_new_state() {
     sync(&mut ledger, 0, at(2, 0));
     assert!(!ledger.report(Time(0)).wants_state, "that state is on its way");
 }
+
+#[test]
+fn only_the_sole_needed_board_gets_a_direct_link_and_only_while_it_follows() {
+    for (needed, expected) in [(&[1][..], Some(board(1))), (&[1, 2], None), (&[3], None)] {
+        let mut ledger = needing(needed);
+        ledger.on_progress(&progress(0, at(1, 0)), Time(0));
+        (1..=2).for_each(|number| ledger.on_receipt(board(number), at(1, 0), Time(0)));
+        assert_eq!(ledger.direct_target(), expected);
+
+        ledger.need = FsyncNeed::Wait;
+        assert_eq!(ledger.direct_target(), None);
+    }
+}
