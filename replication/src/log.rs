@@ -46,6 +46,8 @@ pub use self::segment::record_bytes;
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Ranges;
 pub use self::touched::Touched;
+#[doc(hidden)]
+pub use self::writer::RECENT_BYTES_MAX;
 pub use self::writer::{Writer, is_lost_and_found};
 pub use crate::capture::is_copied_xattr;
 use crate::manifest::CkptId;

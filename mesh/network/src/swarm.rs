@@ -354,6 +354,12 @@ impl Swarm {
         self.hub.open(peer, kind).await
     }
 
+    /// The address at which this board reaches a peer. None if the peer is relayed, or not connected.
+    #[doc(hidden)]
+    pub fn ip_of(&self, peer: NodeId) -> Option<std::net::IpAddr> {
+        self.hub.peer(&peer)?.ip()
+    }
+
     /// The addresses we listen on now, with their real ports.
     pub fn listen_addresses(&self) -> Vec<String> {
         self.hub.listening()

@@ -7,10 +7,14 @@
 //!      └────────── ledger ◀──────┘
 //! ```
 //!
+//! In a local network, short commits take a `direct` link from the file server to the inbox instead.
+//!
 //! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
 //! The [ledger](hedgerow_core::policy::ledger) decides when an fsync is answered. See `docs/design/fsync.md`.
 
+mod appender;
 mod deltas;
+mod direct;
 mod ends;
 pub(crate) mod feed;
 pub(crate) mod inbox;

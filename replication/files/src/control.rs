@@ -1,8 +1,6 @@
 //! The server's side of the [wire] protocol. Each connection has its own thread, so that no request delays the
 //! acknowledgement of an fsync.
 
-use std::io::IoSlice;
-use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Result, retry_on_intr};
-use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, Shutdown};
+use rustix::net::Shutdown;
 
+use crate::direct::{self, Key};
 use crate::server::Server;
-use crate::wire::{self, NO_WAIT, PACKET_BYTES_MAX, Reply, Request};
+use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
 
 /// Serves a new connection, or closes it if there are too many.
 pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
@@ -41,9 +40,9 @@ impl Connection {
     /// Serves requests until the connection closes, fails, or lets its hold expire.
     fn run(&mut self) {
         let mut packet = [0; PACKET_BYTES_MAX];
-        while let Some(length) = self.receive(&mut packet) {
+        while let Some((length, fd)) = self.receive(&mut packet) {
             let result = match serde_json::from_slice(&packet[..length]) {
-                Ok(request) => self.serve(request),
+                Ok(request) => self.serve(request, fd),
                 Err(_) => self.refuse("it does not know this request; restart the service"),
             };
             if result.is_err() {
@@ -56,15 +55,13 @@ impl Connection {
         self.server.with_tree(|tree| tree.journal.on_disconnect(&self.socket));
     }
 
-    /// Waits for the next packet, and returns its length. `None` ends the connection.
-    fn receive(&self, packet: &mut [u8]) -> Option<usize> {
+    /// Waits for the next packet, and returns its length and its descriptor. `None` ends the connection.
+    fn receive(&self, packet: &mut [u8]) -> Option<(usize, Option<OwnedFd>)> {
         if !self.wait_for_request() {
             return None;
         }
-        let receive = || rustix::net::recv(&self.socket, &mut *packet, RecvFlags::empty());
-        let (length, _) = retry_on_intr(receive).ok()?;
         // An empty packet means that the agent has closed the connection.
-        (length > 0).then_some(length)
+        wire::receive_packet(&self.socket, packet).ok().filter(|(length, _)| *length > 0)
     }
 
     /// During a hold, waits for the next request. Returns false if the hold expires first.
@@ -78,7 +75,7 @@ impl Connection {
     }
 
     /// Carries out one request. The usual reply is the progress after it. An error ends the connection.
-    fn serve(&mut self, request: Request) -> Result<()> {
+    fn serve(&mut self, request: Request, fd: Option<OwnedFd>) -> Result<()> {
         match request {
             Request::Follow => {
                 self.server.with_tree(|tree| tree.journal.follow(self.socket.clone()))
@@ -86,9 +83,14 @@ impl Connection {
             Request::Answer { ticket } => self.server.syncs.answer(ticket),
             Request::Tried(suspect) => self.server.repairs.on_tried(suspect),
             Request::UseMemory(is_on) => {
-                self.server.with_tree(|tree| tree.journal.want_memory(&self.socket, is_on));
-                return Ok(());
+                self.server.with_tree(|tree| tree.journal.want_memory(&self.socket, is_on))
             }
+            Request::Direct { link, key, received } => {
+                self.server
+                    .with_tree(|tree| tree.journal.expect_link(&self.socket, link, received));
+                fd.into_iter().for_each(|socket| self.connect_link(link, socket, key));
+            }
+            Request::Received(end) => self.server.syncs.on_received(end),
             Request::NextChange(inode, ctime_ns, from) => {
                 // The change that has set this time may still be in progress.
                 self.server.with_tree(|_| ());
@@ -120,12 +122,22 @@ impl Connection {
             Request::Release => self.release(),
         }
 
-        // These requests have no reply. The follower gets its reports from the journal.
-        if matches!(request, Request::Follow | Request::Answer { .. } | Request::Tried(_)) {
+        // The follower gets its reports from the journal.
+        if request.is_of_follower() {
             return Ok(());
         }
         let progress = self.server.with_tree(|tree| tree.journal.publish());
         self.send(&Reply::Progress(progress), request == Request::Backing)
+    }
+
+    /// The handshake has its own thread, because this one must answer fsyncs. After an error, the link is closed.
+    fn connect_link(&self, id: u64, socket: OwnedFd, key: Key) {
+        let server = self.server.clone();
+        let _ = thread::Builder::new().name("handshake".into()).spawn(move || {
+            if let Ok(link) = direct::connect(socket.into(), &key) {
+                server.with_tree(|tree| tree.journal.on_link(id, link));
+            }
+        });
     }
 
     fn release(&mut self) {
@@ -140,16 +152,8 @@ impl Connection {
 
     /// Never blocks: a client that reads no replies loses its connection.
     fn send(&self, reply: &impl serde::Serialize, with_backing: bool) -> Result<()> {
-        let fds = [self.server.backing.as_fd()];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut ancillary = SendAncillaryBuffer::new(&mut space);
-        if with_backing {
-            ancillary.push(SendAncillaryMessage::ScmRights(&fds));
-        }
-
-        let packet = wire::encode(reply);
-        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, NO_WAIT)
-            .map(drop)
+        let backing = with_backing.then(|| self.server.backing.as_fd());
+        wire::send_packet(&self.socket, &wire::encode(reply), backing)
     }
 }
 

@@ -3,11 +3,12 @@
 
 mod bulk;
 mod pace;
+mod shortcut;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hedgerow_replication::CkptId;
@@ -18,11 +19,17 @@ use rustix::net::Shutdown;
 
 use self::bulk::Appends;
 use self::pace::{DELAYED_BYTES_MIN, Pace};
+pub(crate) use self::shortcut::Awaited;
+use self::shortcut::Shortcut;
+use crate::direct::{Receipts, Requests};
+use crate::lock;
 use crate::server::Server;
-use crate::wire::{self, NO_WAIT, Progress, Suspect};
+use crate::wire::{self, NO_WAIT, Progress, Report, Suspect};
 
 /// So the removal of about 50 MB leads to a state.
 const REMOVED_BYTES_PER_CHANGE: u64 = 1 << 10;
+/// The follower learns of an fsync on the direct link within this time. Only then can it free the memory of the log.
+const QUIET_TIME_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct Journal {
     writer: Writer,
@@ -34,6 +41,10 @@ pub(crate) struct Journal {
     tickets: Arc<Tickets>,
     changes: u64,
     follower: Option<Arc<OwnedFd>>,
+    shortcut: Option<Shortcut>,
+    /// The last fsync on the direct link, and the end of the log at that time. Only the ticker reports them.
+    quiet_ticket: u64,
+    quiet_end: Option<Position>,
     /// The last progress report. Also set if no follower was there to receive it.
     reported: Progress,
     /// A report must still be sent, for example because the follower's socket was full.
@@ -51,6 +62,8 @@ pub(crate) struct Journal {
 pub(crate) struct Tickets {
     pub(crate) issued: AtomicU64,
     pub(crate) answered: AtomicU64,
+    /// See [`wire::Request::Received`]. It comes before an acknowledgement.
+    pub(crate) received: Mutex<Position>,
 }
 
 impl Journal {
@@ -65,6 +78,9 @@ impl Journal {
             tickets: Arc::default(),
             changes: 0,
             follower: None,
+            shortcut: None,
+            quiet_ticket: 0,
+            quiet_end: None,
             reported: Progress::default(),
             report_pending: false,
             unflushed: false,
@@ -83,7 +99,14 @@ impl Journal {
         self.changes += 1;
         self.unflushed = true;
         if self.due.is_none() {
-            self.due = Some(Instant::now() + self.delay);
+            self.report_within(self.delay);
+        }
+    }
+
+    fn report_within(&mut self, delay: Duration) {
+        let due = Instant::now() + delay;
+        if self.due.is_none_or(|known| due < known) {
+            self.due = Some(due);
             self.waker.wake();
         }
     }
@@ -96,6 +119,7 @@ impl Journal {
 
     pub(crate) fn append(&mut self, change: &Change<'_>) {
         self.writer.append(change);
+        self.shortcut.iter_mut().for_each(|shortcut| shortcut.on_change(change));
         self.count();
     }
 
@@ -108,10 +132,29 @@ impl Journal {
 
     /// See [`wire::Request::UseMemory`]. Another connection than the follower has no say.
     pub(crate) fn want_memory(&mut self, connection: &Arc<OwnedFd>, is_wanted: bool) {
-        if self.follower.as_ref().is_some_and(|follower| Arc::ptr_eq(follower, connection)) {
+        if self.is_follower(connection) {
             self.wants_memory = is_wanted;
             self.writer.use_memory(is_wanted && self.is_in_place);
         }
+    }
+
+    /// See [`wire::Request::Direct`]. Another connection than the follower has no say.
+    pub(crate) fn expect_link(&mut self, connection: &Arc<OwnedFd>, id: u64, received: Position) {
+        if self.is_follower(connection) {
+            *lock(&self.tickets.received) = received;
+            self.shortcut = Some(Shortcut::new(id));
+        }
+    }
+
+    /// The handshake of a direct link has ended.
+    pub(crate) fn on_link(&mut self, id: u64, link: (Requests, Receipts)) {
+        if let Some(shortcut) = &mut self.shortcut {
+            shortcut.on_connected(id, link);
+        }
+    }
+
+    fn is_follower(&self, connection: &Arc<OwnedFd>) -> bool {
+        self.follower.as_ref().is_some_and(|follower| Arc::ptr_eq(follower, connection))
     }
 
     /// Call this before the records of a write that extends its file to `size`. They hold `bytes` of content.
@@ -142,7 +185,8 @@ impl Journal {
     /// request.
     pub(crate) fn report_if_flushed(&mut self) {
         let end = self.writer.flushed();
-        if end != self.reported.end {
+        let is_quiet = end.is_some() && end == self.quiet_end;
+        if end != self.reported.end && !is_quiet {
             self.report(end);
         }
     }
@@ -151,8 +195,11 @@ impl Journal {
     pub(crate) fn publish(&mut self) -> Progress {
         let end = self.writer.flush();
 
-        // An acknowledgement alone needs no report.
-        let now = Progress { answered: self.reported.answered, ..self.progress(end) };
+        // An acknowledgement alone needs no report, unless the direct link has given it.
+        let mut now = self.progress(end);
+        if !self.owes_direct_answer() {
+            now.answered = self.reported.answered;
+        }
         let is_new = now != self.reported;
         if is_new || self.report_pending || self.unflushed {
             self.report(end);
@@ -166,6 +213,21 @@ impl Journal {
     pub(crate) fn ticket(&mut self) -> u64 {
         self.appends.on_fsync();
         self.issue_ticket()
+    }
+
+    /// As [`Journal::ticket`], for a caller that can wait for a receipt of the direct link. If it gets one to wait for, the
+    /// follower learns of the fsync only from the next report.
+    pub(crate) fn direct_ticket(&mut self) -> (u64, Option<Awaited>) {
+        let (recent, received) = (self.writer.take_recent(), *lock(&self.tickets.received));
+        let sent = recent.zip(self.shortcut.as_mut());
+        let sent = sent.and_then(|((at, records), shortcut)| shortcut.send(at, &records, received));
+        let Some(awaited) = sent else { return (self.ticket(), None) };
+
+        self.appends.on_fsync();
+        self.quiet_end = self.writer.flushed();
+        self.quiet_ticket = self.tickets.issued.fetch_add(1, Ordering::SeqCst) + 1;
+        self.report_within(self.delay.min(QUIET_TIME_MAX));
+        (self.quiet_ticket, Some(awaited))
     }
 
     /// Call this after the records of a write. Returns the ticket that its reply waits for. 0: none.
@@ -199,6 +261,8 @@ impl Journal {
             let _ = rustix::net::shutdown(&old, Shutdown::Both);
         }
 
+        // The new agent may need other boards.
+        self.shortcut = None;
         // An agent of an older release reads only the disk.
         self.want_memory(&follower, false);
 
@@ -217,7 +281,14 @@ impl Journal {
 
     /// Call this when any connection closes.
     pub(crate) fn on_disconnect(&mut self, connection: &Arc<OwnedFd>) {
-        self.follower.take_if(|follower| Arc::ptr_eq(follower, connection));
+        if self.is_follower(connection) {
+            (self.follower, self.shortcut) = (None, None);
+        }
+    }
+
+    /// Whether the follower does not know yet that the last fsync on the direct link has returned.
+    fn owes_direct_answer(&self) -> bool {
+        self.reported.answered < self.quiet_ticket
     }
 
     fn progress(&self, end: Option<Position>) -> Progress {
@@ -232,7 +303,8 @@ impl Journal {
         let Some(follower) = &self.follower else { return self.report_pending = false };
 
         let progress = if self.is_bypassed() { self.reported.with_bypass() } else { self.reported };
-        match rustix::net::send(follower, &wire::encode(&progress), NO_WAIT) {
+        let direct = self.shortcut.as_ref().and_then(Shortcut::receipt);
+        match rustix::net::send(follower, &wire::encode(&Report { progress, direct }), NO_WAIT) {
             Ok(_) => self.report_pending = false,
             // The socket is full. The ticker waits until it has space, and then sends the newest report.
             Err(Errno::AGAIN) if self.report_pending => {}
@@ -243,7 +315,7 @@ impl Journal {
             // Close the socket, so that the follower notices the lost packet and reconnects.
             Err(_) => {
                 let _ = rustix::net::shutdown(follower, Shutdown::Both);
-                self.follower = None;
+                (self.follower, self.shortcut) = (None, None);
             }
         }
     }
@@ -254,6 +326,9 @@ impl Journal {
         let is_due = self.due.take_if(|due| *due <= now).is_some();
         if is_due || self.report_pending {
             self.publish();
+        }
+        if self.owes_direct_answer() {
+            self.due.get_or_insert(now + QUIET_TIME_MAX);
         }
 
         let full_socket = self.follower.clone().filter(|_| self.report_pending);

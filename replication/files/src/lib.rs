@@ -2,8 +2,8 @@
 //!
 //! The server applies each change to the ordinary folder under the mount, the *backing* folder, and appends the change
 //! to the [log](hedgerow_replication::log). An fsync syncs the backing file, and also waits for the acknowledgement of
-//! the agent. The agent subscribes to the server's progress over one connection, the [follower](wire). The server knows
-//! nothing of other boards.
+//! the agent. The agent subscribes to the server's progress over one connection, the [follower](wire). The agent may also hand it
+//! a direct link to the standby, whose receipts then replace that acknowledgement.
 //!
 //! | thread | job |
 //! |---|---|
@@ -20,6 +20,8 @@
 mod cache;
 mod clean;
 mod control;
+#[doc(hidden)]
+pub mod direct;
 mod fuse;
 mod journal;
 mod mount;

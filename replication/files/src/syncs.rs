@@ -1,7 +1,7 @@
 //! An fsync returns when the local disk has synced and the agent has acknowledged ("answered") it, in either order.
 //!
-//! The worker that got the request does the sync, so the only other thread in a commit is that of the agent's
-//! connection. No thread blocks for an acknowledgement.
+//! The worker that got the request does the sync. With a [direct link](crate::direct), it then waits a short time for the
+//! standby's receipt, so a commit needs no other thread. No thread blocks for an acknowledgement of the agent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use fuser::ReplyEmpty;
+use hedgerow_replication::log::Position;
 use hedgerow_sys::write_behind::finish_writeback;
 use rustix::io::Result;
 
 use crate::clean::sync_file_system;
 use crate::fuse::errno;
-use crate::journal::Tickets;
+use crate::journal::{Awaited, Tickets};
 use crate::lock;
 use crate::server::Server;
 use crate::tree::Status;
@@ -52,6 +53,7 @@ struct Fsync {
     file: Arc<OwnedFd>,
     only_data: bool,
     ticket: u64,
+    awaited: Option<Awaited>,
     reply: ReplyEmpty,
 }
 
@@ -63,11 +65,11 @@ pub(crate) fn fsync(
     only_data: bool,
     reply: ReplyEmpty,
 ) {
-    // Notify the agent first, so that the other boards sync in parallel with this board.
-    let ticket = server.with_tree(|tree| tree.journal.ticket());
+    // The records leave first, so that the other boards sync in parallel with this board.
+    let (ticket, awaited) = server.with_tree(|tree| tree.journal.direct_ticket());
 
     let mut disk = lock(&server.syncs.disk);
-    disk.queue.push_back(Fsync { id, file, only_data, ticket, reply });
+    disk.queue.push_back(Fsync { id, file, only_data, ticket, awaited, reply });
     if disk.busy == PARALLEL_MAX {
         // One of the busy workers will take it from the queue.
         return;
@@ -82,8 +84,9 @@ pub(crate) fn fsync(
     disk.busy -= 1;
 }
 
-/// Waits for the local disk. An error is reported at once, and a success when the agent has acknowledged the ticket.
-fn sync_and_reply(server: &Arc<Server>, Fsync { id, file, only_data, ticket, reply }: Fsync) {
+/// Waits for the local disk. An error is reported at once, and a success when the ticket is acknowledged.
+fn sync_and_reply(server: &Arc<Server>, fsync: Fsync) {
+    let Fsync { id, file, only_data, ticket, awaited, reply } = fsync;
     server.writeback.unmark(id, only_data);
     // The writeback thread may have consumed a write error of this file.
     let result = sync_locally(server, id, &file, only_data).and(server.writeback.take_error(id));
@@ -91,6 +94,13 @@ fn sync_and_reply(server: &Arc<Server>, Fsync { id, file, only_data, ticket, rep
     if result.is_err() {
         server.syncs.withdraw(ticket);
         server.abandon_log();
+    } else if let Some(awaited) = awaited {
+        if awaited.wait() {
+            server.syncs.answer(ticket);
+        } else {
+            // The agent sends the records again, and measures the wait.
+            server.with_tree(|tree| tree.journal.publish());
+        }
     }
 
     match server.opened.record_sync(id, result) {
@@ -128,7 +138,7 @@ impl Syncs {
         Syncs { waits, tickets, ..Syncs::default() }
     }
 
-    /// Takes the agent's acknowledgement of all tickets up to this one, and replies to the requests that wait for them.
+    /// Takes the acknowledgement of all tickets up to this one, and replies to the requests that wait for them.
     pub(crate) fn answer(&self, ticket: u64) {
         // An acknowledgement must not cover future fsyncs.
         let ticket = ticket.min(self.tickets.issued.load(Ordering::SeqCst));
@@ -141,6 +151,11 @@ impl Syncs {
         drop(unanswered);
 
         answered.into_values().flatten().for_each(|waiter| (waiter.reply)());
+    }
+
+    /// See [`Request::Received`](crate::wire::Request::Received).
+    pub(crate) fn on_received(&self, end: Position) {
+        *lock(&self.tickets.received) = end;
     }
 
     /// Counts a failed fsync as answered, so that the agent does not wait for other boards on its behalf. That must not

@@ -6,9 +6,9 @@
 //! - The *follower* ([`follow`]) receives each [`Progress`], and sends [`Request::Answer`].
 //! - A capture uses a [`Control`]: one request, one reply.
 
-use std::io::{self, ErrorKind, IoSliceMut};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,10 +18,12 @@ use hedgerow_sys::beneath::Folder;
 use rustix::io::retry_on_intr;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
-    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, Shutdown,
-    SocketAddrUnix, SocketFlags, SocketType,
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, Shutdown, SocketAddrUnix, SocketFlags, SocketType,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::direct::Key;
 
 /// A request to a file server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,6 +63,46 @@ pub enum Request {
     /// release. That is off for each new follower. Has no reply, but an older server refuses it.
     #[doc(hidden)]
     UseMemory(bool),
+    /// The follower hands over the socket of a [direct link](crate::direct), which comes with this packet. The link replaces
+    /// the one before, and ends with that follower. Has no reply, but an older server refuses it.
+    #[doc(hidden)]
+    Direct {
+        /// Names the link in a [`DirectReceipt`].
+        link: u64,
+        /// The standby has the same.
+        key: Key,
+        /// As in [`Request::Received`].
+        received: Position,
+    },
+    /// The standby of the direct link has got the log up to here through the agent. Has no reply.
+    #[doc(hidden)]
+    Received(Position),
+}
+
+/// The newest receipt on a direct link. It is in the packet of a [`Progress`], and covers the fsyncs that the link has answered.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DirectReceipt {
+    /// From [`Request::Direct`].
+    pub link: u64,
+    /// The standby has synced the log up to here.
+    pub synced: Position,
+}
+
+/// The packet of a [`Progress`] for the follower.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    #[serde(flatten)]
+    pub(crate) progress: Progress,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) direct: Option<DirectReceipt>,
+}
+
+impl DirectReceipt {
+    /// None if the packet has none.
+    pub fn decode(packet: &[u8]) -> Option<Self> {
+        serde_json::from_slice::<Report>(packet).ok()?.direct
+    }
 }
 
 /// A packet for the follower: the service waits for a chunk that does not match its hash.
@@ -82,6 +124,15 @@ impl Request {
     /// Encodes the request as a packet.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
+    }
+
+    /// Such a request has no reply.
+    pub(crate) fn is_of_follower(&self) -> bool {
+        use Request::{Answer, Direct, Follow, Received, Tried, UseMemory};
+        matches!(
+            self,
+            Follow | Answer { .. } | Tried(_) | UseMemory(_) | Direct { .. } | Received(_)
+        )
     }
 }
 
@@ -221,17 +272,10 @@ impl Control {
 
     fn exchange(&self, request: Request) -> io::Result<(Vec<u8>, Option<OwnedFd>)> {
         let mut packet = [0; PACKET_BYTES_MAX];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let received =
             retry_on_intr(|| rustix::net::send(&self.0, &request.encode(), SendFlags::NOSIGNAL))
-                .and_then(|_| {
-                    retry_on_intr(|| {
-                        let into = &mut [IoSliceMut::new(&mut packet)];
-                        rustix::net::recvmsg(&self.0, into, &mut ancillary, RecvFlags::CMSG_CLOEXEC)
-                    })
-                });
-        let received = received.map_err(|error| {
+                .and_then(|_| receive_packet(&self.0, &mut packet));
+        let (length, fd) = received.map_err(|error| {
             // A late reply would be mistaken for the reply to the next request.
             let _ = rustix::net::shutdown(&self.0, Shutdown::Both);
             match error {
@@ -241,12 +285,47 @@ impl Control {
                 error => error.into(),
             }
         })?;
-        let fd = ancillary.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
-            _ => None,
-        });
-        Ok((packet[..received.bytes].to_vec(), fd))
+        Ok((packet[..length].to_vec(), fd))
     }
+}
+
+/// Sends a request of the follower together with a descriptor. It never blocks.
+#[doc(hidden)]
+pub fn send_with(server: impl AsFd, request: Request, fd: BorrowedFd<'_>) -> io::Result<()> {
+    Ok(send_packet(server, &request.encode(), Some(fd))?)
+}
+
+/// It never blocks.
+pub(crate) fn send_packet(
+    socket: impl AsFd,
+    packet: &[u8],
+    fd: Option<BorrowedFd<'_>>,
+) -> rustix::io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    if fd.is_some() {
+        ancillary.push(SendAncillaryMessage::ScmRights(fd.as_slice()));
+    }
+    rustix::net::sendmsg(socket, &[IoSlice::new(packet)], &mut ancillary, NO_WAIT).map(drop)
+}
+
+/// Returns the length of the next packet, and the descriptor that has come with it.
+pub(crate) fn receive_packet(
+    socket: &OwnedFd,
+    packet: &mut [u8],
+) -> rustix::io::Result<(usize, Option<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let received = retry_on_intr(|| {
+        let into = &mut [IoSliceMut::new(packet)];
+        rustix::net::recvmsg(socket, into, &mut ancillary, RecvFlags::CMSG_CLOEXEC)
+    })?;
+
+    let fd = ancillary.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
+        _ => None,
+    });
+    Ok((received.bytes, fd))
 }
 
 fn connect(socket: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {

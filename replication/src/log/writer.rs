@@ -33,6 +33,8 @@ struct Open {
     file: File,
     flushed: Position,
     buffer: Vec<u8>,
+    /// The last records before `flushed`, see [`Writer::take_recent`].
+    recent: Vec<u8>,
     omits_bytes: bool,
     memory: Memory,
     uses_memory: bool,
@@ -83,6 +85,16 @@ impl Writer {
     /// The position up to which the changes are in the files. `None` if the log is broken.
     pub fn flushed(&self) -> Option<Position> {
         self.open.as_ref().map(|open| open.flushed)
+    }
+
+    /// Flushes, and returns the records since the last call, with their position. Of more than [`RECENT_BYTES_MAX`], only the
+    /// last ones or none are left. `None` if they cannot be sent.
+    #[doc(hidden)]
+    pub fn take_recent(&mut self) -> Option<(Position, Vec<u8>)> {
+        let end = self.flush()?;
+        let records = std::mem::take(&mut self.open.as_mut()?.recent);
+        let at = Position { offset: end.offset - records.len() as u64, ..end };
+        (end.is_sendable() && !self.omits_bytes()).then_some((at, records))
     }
 
     /// Rotates the log: ends the current segment, and begins the segment of the new state `id`. This repairs a broken
@@ -153,6 +165,7 @@ impl Open {
             file: memory::create(&folder.join(id.to_string()))?,
             flushed: Position::of(id),
             buffer: Vec::new(),
+            recent: Vec::new(),
             omits_bytes: false,
             memory: Memory::new(folder),
             uses_memory: false,
@@ -194,6 +207,11 @@ impl Open {
         let is_written = self.buffer.is_empty() || self.write_buffer().is_ok();
         let before = self.flushed;
         self.flushed = self.end();
+        if self.recent.len() + self.buffer.len() <= RECENT_BYTES_MAX {
+            self.recent.extend(&self.buffer);
+        } else {
+            self.recent.clear();
+        }
         self.buffer.clear();
 
         let is_check_due = before.offset / LONG_BYTES != self.flushed.offset / LONG_BYTES;
@@ -226,6 +244,9 @@ pub fn is_lost_and_found(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(LOST_AND_FOUND.as_bytes())
 }
 
+/// The limit of [`Writer::take_recent`].
+#[doc(hidden)]
+pub const RECENT_BYTES_MAX: usize = 60 << 10;
 /// A buffer of this size is written without a call of [`Writer::flush`].
 const BUFFER_BYTES: usize = 256 << 10;
 /// A longer segment breaks the log. The part that cannot be sent holds about a million writes.

@@ -2,6 +2,7 @@
 
 mod damage;
 mod deltas;
+mod direct;
 mod space;
 mod unsent;
 mod wear;

@@ -14,6 +14,7 @@
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -127,6 +128,8 @@ struct Link {
     came_after_admission: bool,
     hellos_sent: usize,
     is_relayed: bool,
+    /// The address of the peer, unless the connection is relayed.
+    ip: Option<IpAddr>,
     read_at: Option<Instant>,
     /// Reference counters: each bulk stream holds a clone of one of these two.
     transfers: Arc<()>,

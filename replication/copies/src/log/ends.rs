@@ -41,6 +41,11 @@ pub fn log_ends(worker: &mut StoreWorker) -> Vec<LineageReport> {
 impl LogFolder {
     /// Removes the segments of a file server that has ended at `end`, and keeps that position. Blocks.
     pub(super) fn close_at(&self, end: Position) {
+        // The server may have sent further records on a direct link, and died before its report.
+        let written = log::segments(&self.segments()).unwrap_or_default();
+        let last = written.into_iter().find(|(state, _)| *state == end.state);
+        let end = end.max(last.map_or(end, |(state, offset)| Position { state, offset }));
+
         // Without the position, the standby continues after a restart. The next server removes leftover segments.
         let _ = serde_json::to_vec(&end).map(|json| fs::write(self.path().join(END), json));
         let next = CkptId { seq: end.state.seq + 1, ..end.state };

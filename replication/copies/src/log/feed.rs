@@ -1,8 +1,11 @@
 //! The active's side: follows the file server of each service, answers its fsyncs, and reports the state of the log to the
 //! node.
 
+mod shared;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -12,9 +15,10 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::node::Node;
-use hedgerow_core::policy::ledger::{self, Ledger, LogEnd, Reported};
+use hedgerow_core::policy::ledger::{self, LogEnd, Reported};
 use hedgerow_core::service::order::Instance;
-use hedgerow_files::wire::{self, Progress, Request, Suspect};
+use hedgerow_files::direct::Key;
+use hedgerow_files::wire::{self, DirectReceipt, Progress, Request, Suspect};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Position};
@@ -26,7 +30,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::shared::Shared;
 use super::deltas::Bases;
+use super::direct::Link;
 use super::ends::{for_log, for_node};
 use super::messages::Receipt;
 use super::push::Push;
@@ -146,7 +152,7 @@ impl Feeds {
         }
     }
 
-    /// See [`Ledger::adjust_lags`].
+    /// See [`ledger::Ledger::adjust_lags`].
     pub(crate) fn adjust_lags(&self, instance: &Instance, report: &mut LogReport, node: &Node) {
         if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
             feed.shared().ledger.adjust_lags(instance, report, node, ledger_time());
@@ -195,7 +201,7 @@ impl Feeds {
             folder: self.stores.log_folder(instance),
             bases: Bases::of(&self.stores, instance),
             ends: watch::Sender::default(),
-            shared: Mutex::new(Shared { is_running, ..Shared::default() }),
+            shared: Mutex::new(Shared::new(is_running)),
             changed: Notify::new(),
             urgent: Notify::new(),
             started: Notify::new(),
@@ -253,7 +259,7 @@ impl Repair {
 pub(super) struct Ends {
     /// They may send up to here.
     pub(super) sendable: Option<Position>,
-    /// See [`Ledger::covered_by_fsyncs`].
+    /// See [`ledger::Ledger::covered_by_fsyncs`].
     pub(super) covered: Option<Position>,
 }
 
@@ -279,11 +285,36 @@ impl Feed {
     /// A board has sent a receipt. One without positions stands for the end of its stream.
     pub(super) fn on_receipt(&self, from: NodeId, Receipt { synced, written, .. }: Receipt) {
         self.update(|Shared { ledger, .. }| {
-            ledger.on_receipt(from, synced.map(for_node), ledger_time());
+            // A receipt on the direct link may have overtaken this one.
+            let known = ledger.receipts.get(&from).copied();
+            let synced = synced.and_then(|at| known.max(Some(for_node(at))));
+            ledger.on_receipt(from, synced, ledger_time());
             if let Some(end) = written {
                 ledger.on_written(from, for_node(end), ledger_time());
             }
         });
+    }
+
+    /// How far a board has synced the log, by its receipts on the stream and on the direct link.
+    pub(super) fn synced_by(&self, board: NodeId) -> Option<Position> {
+        self.shared().ledger.receipts.get(&board).copied().map(for_log)
+    }
+
+    /// Whether the file server may have a direct link to this board, and has none.
+    pub(super) fn lacks_link(&self, to: NodeId) -> bool {
+        let Shared { ledger, link, is_server_older, .. } = &mut *self.shared();
+        link.take_if(|link| !link.is_open());
+        ledger.direct_target() == Some(to) && link.is_none() && !*is_server_older
+    }
+
+    /// Gives a direct link to the file server, if it may still have one.
+    pub(super) fn hand_over(&self, to: NodeId, socket: TcpStream, key: Key) -> io::Result<()> {
+        let Shared { ledger, server, link, .. } = &mut *self.shared();
+        let received = ledger.written_by(&to).filter(|_| ledger.direct_target() == Some(to));
+        if let Some((server, received)) = server.as_ref().zip(received) {
+            *link = Some(Link::hand_over(server, (to, socket, key), for_log(received))?);
+        }
+        Ok(())
     }
 
     /// The position at which the log does not continue for a board, so that it needs a newer state.
@@ -298,6 +329,7 @@ impl Feed {
         let now = ledger_time();
         let due = shared.ledger.due_bypass(now);
         change(&mut shared);
+        shared.update_link();
 
         let answer = shared.ledger.take_answer().or(shared.unsent.take());
         if let (Some(ticket), Some(server)) = (answer, &shared.server) {
@@ -371,8 +403,11 @@ impl Feed {
             let length = server.recv(&mut packet).await?;
             let progress = match Progress::decode(&packet[..length]) {
                 Ok(progress) => progress,
-                // An older server keeps its log on the disk.
-                Err(_) if wire::is_refusal(&packet[..length]) => continue,
+                // An older server keeps its log on the disk, and takes no direct link.
+                Err(_) if wire::is_refusal(&packet[..length]) => {
+                    self.update(|shared| (shared.is_server_older, shared.link) = (true, None));
+                    continue;
+                }
                 Err(error) => {
                     let chunk = Suspect::decode(&packet[..length]).ok_or(error)?;
                     let (instance, server) = (self.instance.clone(), Arc::downgrade(server));
@@ -382,7 +417,11 @@ impl Feed {
             };
 
             let mut ends = Ends::default();
-            self.update(|Shared { ledger, .. }| {
+            self.update(|shared| {
+                if let Some(receipt) = DirectReceipt::decode(&packet[..length]) {
+                    shared.on_direct_receipt(receipt, &progress);
+                }
+                let ledger = &mut shared.ledger;
                 ledger.on_progress(&for_ledger(&progress), ledger_time());
                 ends.sendable = ledger.sendable_end().map(for_log);
                 ends.covered = ledger.covered_by_fsyncs().map(for_log);
@@ -472,55 +511,6 @@ impl Feed {
     }
 }
 
-/// The part of a feed that its tasks, its streams and the driver change.
-#[derive(Debug, Default)]
-struct Shared {
-    ledger: Ledger,
-    server: Option<Arc<UnixDatagram>>,
-    /// An answer that did not fit into the socket's buffer.
-    unsent: Option<u64>,
-    /// What the file server was told with [`Request::UseMemory`].
-    uses_memory: bool,
-    targets: Vec<NodeId>,
-    is_running: bool,
-    /// Whether the service runs, and has no file server.
-    is_off: bool,
-    /// Whether the present run has had a file server, which has ended.
-    has_server_ended: bool,
-}
-
-impl Shared {
-    fn set_running(&mut self, is_running: bool) {
-        self.is_running = is_running;
-        self.is_off &= is_running;
-        self.has_server_ended &= is_running;
-    }
-
-    /// The log needs no disk while a target stores it. If the socket is full, the next update tries again.
-    fn choose_memory(&mut self) {
-        let is_wanted = !self.ledger.receipts.is_empty();
-        if let Some(server) = self.server.as_ref().filter(|_| is_wanted != self.uses_memory) {
-            let packet = Request::UseMemory(is_wanted).encode();
-            if send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok() {
-                self.uses_memory = is_wanted;
-            }
-        }
-    }
-
-    fn on_server_end(&mut self) {
-        self.ledger.on_server_end();
-        self.server = None;
-        (self.unsent, self.uses_memory) = (None, false);
-        self.has_server_ended = self.is_running;
-    }
-
-    /// A run ends with its file server, but a sick disk delays the report of that end. Such a run has answered no
-    /// fsync without the log.
-    fn on_server_absent(&mut self, was_running: bool) {
-        self.is_off = was_running && self.is_running && !self.has_server_ended;
-    }
-}
-
 /// The time for the ledgers. Unlike the lease clock it leaves out a suspend, during which no board is late.
 fn ledger_time() -> Time {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -577,18 +567,5 @@ mod tests {
         assert!(matches!(end(at(state, log::SEGMENT_BYTES_MAX)), LogEnd::Unsendable(_)));
         assert!(matches!(end(at(crate::scans::scratch_segment(state), 0)), LogEnd::Unsendable(_)));
         assert!(matches!(end(Progress::default()), LogEnd::Broken));
-    }
-
-    #[test]
-    fn the_log_is_off_only_for_a_run_that_never_had_a_file_server() {
-        let mut shared = Shared::default();
-        shared.set_running(true);
-        shared.on_server_end();
-        shared.on_server_absent(true);
-        assert!(!shared.is_off, "the end of the run is not reported yet");
-        shared.set_running(false);
-        shared.set_running(true);
-        shared.on_server_absent(true);
-        assert!(shared.is_off);
     }
 }

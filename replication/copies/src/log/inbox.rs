@@ -1,36 +1,36 @@
 //! The target's side: one thread for each instance writes the log that arrives, and syncs it when an fsync needs that.
+//! A direct link has a second thread.
 //!
 //! The driver opens and closes a session in the same loop iteration in which the node decides. So a receipt (an
 //! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_files::direct::{Key, StandbyEnd};
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::{self, Checker, Inbox, LogError, Position};
-use hedgerow_sys::files::sync_folder;
+use hedgerow_replication::log::{Checker, LogError, Position};
 use hedgerow_sys::threads::SpawnThread as _;
-use rustix::fs::{Access, access};
 use tokio::sync::watch;
 use zstd::bulk::Decompressor;
 
+use super::appender::{Appender, InboxError};
 use super::deltas::Bases;
 use super::ends::for_node;
-use super::messages::{BATCH_BYTES, BATCH_BYTES_MAX, Receipt, Records};
-use crate::damage::confirmed::Confirmed;
+use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::layout::LogFolder;
 use crate::locked;
 use crate::queue::StoreWorkers;
 use crate::site::Site;
 use crate::state::ckpt;
-use crate::storage::give_way::reclaim_space_for_log;
 
 /// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
 /// window of the connection, and leases would wait for this disk.
@@ -39,12 +39,6 @@ const WAITING_BYTES: usize = 2 << 20;
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 /// After this many bytes the sender gets credit, also without a sync.
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
-/// A longer segment is deleted as soon as the next state is here.
-const SPARE_BYTES_MAX: u64 = 64 << 20;
-/// Records that no fsync needs are synced after this time, just before the kernel would write them anyway.
-const SYNC_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1_500 } else { 25_000 });
-/// They are also synced at this length, because the active keeps them in memory until then.
-const DELAYED_BYTES_MAX: u64 = 1 << 20;
 /// A session reads a part of its log again at this interval.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// One such check reads so many slices of new records, and one of older records. A slice has about 1 MiB.
@@ -168,8 +162,26 @@ struct Mailbox {
     read: u64,
     /// The value of `read` when the last credit was due.
     credited: u64,
+    /// A direct link that has no thread yet.
+    new_link: Option<(TcpStream, Key)>,
+    /// The socket of the newest direct link. Closing it ends the thread of that link.
+    link: Option<TcpStream>,
+    /// Why the thread of a link has closed the session.
+    link_error: Option<InboxError>,
     is_closed: bool,
 }
+
+impl Mailbox {
+    fn close_link(&mut self) {
+        self.new_link = None;
+        if let Some(socket) = self.link.take() {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+/// The inbox that the threads of a session share. It is open from the first state until the end of the session.
+type Shared = Mutex<Option<Appender>>;
 
 /// What the thread of a session does next.
 enum Work {
@@ -179,23 +191,9 @@ enum Work {
         records: Vec<(Records, Vec<u8>)>,
         must_sync: bool,
     },
+    Link(TcpStream, Key),
     Idle,
     End,
-}
-
-/// Why a session has ended.
-#[derive(Debug, thiserror::Error)]
-enum InboxError {
-    #[error(transparent)]
-    Log(#[from] LogError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("{0}; the records are sent again without a delta")]
-    Delta(hedgerow_volume::Error),
-    #[error("records came before the first receipt")]
-    TooEarly,
-    #[error("another program has removed it; it is copied again")]
-    Removed,
 }
 
 impl Session {
@@ -205,7 +203,11 @@ impl Session {
     }
 
     pub(super) fn close(&self) {
-        self.mailbox().is_closed = true;
+        let mut mailbox = self.mailbox();
+        mailbox.is_closed = true;
+        mailbox.close_link();
+        drop(mailbox);
+
         self.posted.notify_one();
         self.receipt.send_modify(|_| ());
     }
@@ -229,6 +231,17 @@ impl Session {
         drop(mailbox);
         self.posted.notify_one();
         fits
+    }
+
+    /// Gives a direct link to the session, in the place of the one before.
+    pub(super) fn post_link(&self, socket: TcpStream, key: Key) -> io::Result<()> {
+        let mut mailbox = self.mailbox();
+        mailbox.close_link();
+        if !mailbox.is_closed {
+            (mailbox.link, mailbox.new_link) = (Some(socket.try_clone()?), Some((socket, key)));
+            self.posted.notify_one();
+        }
+        Ok(())
     }
 
     /// Gives the sender flow-control credit. A small amount waits for the next receipt.
@@ -264,6 +277,7 @@ impl Session {
 
     /// Writes and checks the log until the session is closed.
     fn run(&self, folder: &LogFolder) -> Result<(), InboxError> {
+        let shared = Shared::default();
         std::thread::scope(|scope| {
             let (writing, ended) = sync_channel::<()>(0);
             // A thread of its own, so that no fsync waits for a read.
@@ -272,7 +286,17 @@ impl Session {
                 self.check_records(&folder.inbox(), &ended).inspect_err(|_| self.close())
             })?;
 
-            let written = self.write(folder);
+            let written = self.write(folder, &shared, |socket, key| {
+                let (thread, shared) = (std::thread::Builder::new(), &shared);
+                let serve = move || {
+                    if let Err(error) = self.serve_link(socket, &key, shared) {
+                        self.mailbox().link_error = Some(error);
+                        self.close();
+                    }
+                };
+                drop(thread.name("hedgerow-direct".to_owned()).spawn_scoped(scope, serve));
+            });
+            self.close();
             drop(writing);
             written?;
             Ok(checker.join().unwrap_or(Ok(()))?)
@@ -305,63 +329,77 @@ impl Session {
     }
 
     /// Writes records until the session is closed. All queued records share one sync.
-    fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
-        let (mut inbox, mut last_held) = (None::<Inbox>, None);
-        let (mut base, mut sync_at) = (None, None::<Instant>);
-        let mut confirmed = Confirmed::open(folder);
+    fn write(
+        &self,
+        folder: &LogFolder,
+        shared: &Shared,
+        start_link: impl Fn(TcpStream, Key),
+    ) -> Result<(), InboxError> {
+        let (mut last_held, mut base) = (None, None);
         let mut decompressor = Decompressor::new()?;
 
         loop {
-            let (held, arrived, must_sync) = match self.next_work(last_held, sync_at)? {
-                Work::End => {
-                    // A takeover may follow, and must find the same log if a power cut makes it start again.
-                    inbox.as_mut().map(Inbox::sync_without_zeros).transpose()?;
-                    return Ok(());
+            let sync_at = locked(shared).as_ref().and_then(Appender::sync_at);
+            let work = self.next_work(last_held, sync_at)?;
+            let mut appender = locked(shared);
+            let (held, arrived, must_sync) = match work {
+                Work::End => return appender.take().map_or(Ok(()), Appender::close),
+                Work::Link(socket, key) => {
+                    start_link(socket, key);
+                    continue;
                 }
                 Work::Idle => {
-                    inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
+                    appender.as_ref().map_or(Ok(()), Appender::check_exists)?;
                     continue;
                 }
                 Work::Batch { held, records, must_sync } => (held, records, must_sync),
             };
 
-            let inbox = match &mut inbox {
-                Some(inbox) => inbox,
-                None => inbox.insert(open_inbox(folder, held)?),
+            let appender = match &mut *appender {
+                Some(appender) => appender,
+                none => none.insert(Appender::open(folder, held)?),
             };
-            inbox.skip_to(held);
-            if let Some(before) = last_held.filter(|before| *before != held) {
-                remove_old_segments(folder, inbox, before, held);
-            }
             if last_held.replace(held) != Some(held) {
+                appender.on_state(held, self.site.may_compress());
                 let has_failed = self.mailbox().failed_base == Some(held);
                 base = (!has_failed && self.bases.has_volume()).then_some(held);
-                inbox.set_compression(self.site.may_compress());
             }
 
-            reclaim_space_for_log(folder.path(), arrived.iter().map(stored_bytes).sum());
             for (head, bytes) in arrived {
-                inbox.append(head.at, &self.unpack(head, bytes, held, &mut decompressor)?)?;
+                appender.append(head.at, &self.unpack(head, bytes, held, &mut decompressor)?)?;
             }
-
-            // `synced` promises that a takeover finds these records, also after a power cut.
-            let (written, before) = (inbox.end(), self.receipt.borrow().synced);
-            let may_delay = !must_sync && sync_at.is_none_or(|at| Instant::now() < at);
-            let synced = match before.filter(|it| may_delay && is_near(*it, written)) {
-                Some(before) => before,
-                None if must_sync => inbox.sync()?,
-                None => inbox.sync_without_zeros()?,
-            };
-            let first_sync_at = || sync_at.unwrap_or_else(|| Instant::now() + SYNC_DELAY);
-            sync_at = (synced < written).then(first_sync_at);
-
-            check_exists(folder, inbox)?;
+            let (synced, written) = appender.commit(must_sync)?;
             self.receipt.send_modify(|receipt| {
                 *receipt =
                     Receipt { synced: Some(synced), written: Some(written), base, ..*receipt }
             });
-            confirmed.raise_to(synced);
+            appender.record_receipt();
         }
+    }
+
+    /// Writes, syncs and confirms the records of a direct link, until that is closed. Only the inbox gives an error: without
+    /// the link, the records come through the agents.
+    fn serve_link(&self, socket: TcpStream, key: &Key, shared: &Shared) -> Result<(), InboxError> {
+        let Ok(mut link) = StandbyEnd::accept(socket, key) else { return Ok(()) };
+        while let Ok((at, records)) = link.receive() {
+            let mut appender = locked(shared);
+            let Some(appender) = appender.as_mut() else { break };
+            appender.append(at, records)?;
+            if link.has_more() {
+                continue;
+            }
+
+            // The active learns of this from its file server, so the stream stays asleep.
+            let (synced, written) = appender.commit(true)?;
+            self.receipt.send_if_modified(|receipt| {
+                (receipt.synced, receipt.written) = (Some(synced), Some(written));
+                false
+            });
+            // The end of the session closes the socket, so no receipt follows it. An error ends the next `receive`.
+            let _ = link.confirm(synced);
+            appender.record_receipt();
+        }
+        Ok(())
     }
 
     /// The records of one message.
@@ -389,14 +427,15 @@ impl Session {
         })
     }
 
-    /// Waits for records, for a newer state than `last_held`, or for the time of a delayed sync.
+    /// Waits for records, for a link, for a newer state than `last_held`, or for the time of a delayed sync.
     fn next_work(
         &self,
         last_held: Option<CkptId>,
         sync_at: Option<Instant>,
     ) -> Result<Work, InboxError> {
         let is_idle = |mailbox: &mut Mailbox| {
-            let has_work = mailbox.must_sync || !mailbox.records.is_empty();
+            let has_work =
+                mailbox.must_sync || !mailbox.records.is_empty() || mailbox.new_link.is_some();
             !mailbox.is_closed && mailbox.held == last_held && !has_work
         };
         let time_limit =
@@ -406,7 +445,10 @@ impl Session {
             .wait_timeout_while(self.mailbox(), time_limit, is_idle)
             .unwrap_or_else(PoisonError::into_inner);
         if mailbox.is_closed {
-            return Ok(Work::End);
+            return mailbox.link_error.take().map_or(Ok(Work::End), Err);
+        }
+        if let Some((socket, key)) = mailbox.new_link.take() {
+            return Ok(Work::Link(socket, key));
         }
         if waited.timed_out() && sync_at.is_none() {
             return Ok(Work::Idle);
@@ -425,51 +467,10 @@ impl Session {
     }
 }
 
-/// Whether so few records lie between two positions that their sync may wait.
-fn is_near(synced: Position, written: Position) -> bool {
-    synced.state == written.state && written.offset - synced.offset < DELAYED_BYTES_MAX
-}
-
-/// An estimate of the disk space for the records of a message.
-fn stored_bytes((head, _): &(Records, Vec<u8>)) -> u64 {
-    if head.is_delta { BATCH_BYTES as u64 } else { head.bytes.into() }
-}
-
-/// The state `held` has followed `before`. The log of that one stays unless it is long, in case `held` cannot be read.
-fn remove_old_segments(folder: &LogFolder, inbox: &mut Inbox, before: CkptId, held: CkptId) {
-    let [all, newest] = [before, held].map(|id| log::record_bytes(&folder.inbox(), id));
-    let is_long = all.saturating_sub(newest) > SPARE_BYTES_MAX;
-    inbox.remove_before(if is_long { held } else { before });
-}
-
-/// Writes to a removed file still succeed, but a takeover would not find them.
-fn check_exists(folder: &LogFolder, inbox: &Inbox) -> Result<(), InboxError> {
-    let end = inbox.end();
-    match access(folder.inbox().join(end.state.to_string()), Access::EXISTS) {
-        Err(rustix::io::Errno::NOENT) if end.offset > 0 => Err(InboxError::Removed),
-        _ => Ok(()),
-    }
-}
-
-/// The folder of the store exists, since it holds a state.
-fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
-    for path in [folder.path(), &folder.inbox()] {
-        match fs::create_dir(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
-            _ => sync_folder(path)?,
-        }
-    }
-
-    // On a full disk, space must be freed before anything is written.
-    let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
-    if let Some((before, _)) = older {
-        log::remove_before(&folder.inbox(), before)?;
-    }
-    Ok(Inbox::open(&folder.inbox(), held)?)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use hedgerow_replication::log::{Change, Writer};
 
     use super::*;
@@ -491,7 +492,8 @@ mod tests {
         let site = stores.of(&crate::tests::shop()).unwrap().site;
         let session = Session { epoch: 1, site, bases, mailbox, posted, receipt };
         let mut receipts = session.receipt.subscribe();
-        let thread = std::thread::spawn(move || session.write(&folder));
+        let thread =
+            std::thread::spawn(move || session.write(&folder, &Shared::default(), |_, _| ()));
         assert!(receipts.wait_for(|it| it.synced.is_some()).await.is_ok());
         fs::remove_dir_all(inbox).unwrap();
         assert!(matches!(thread.join().unwrap(), Err(InboxError::Removed)));

@@ -6,10 +6,15 @@
 //!                          ◀── Receipt           at once, after each write or sync, and as credit for bytes that it has read
 //!   Records{at, bytes}, the bytes ──▶            from the position of the newest receipt on
 //!   Records{bytes: 0} ──▶                        asks for the sync that the target has delayed
+//!   Records{wants_link} ──▶                      asks for a direct link
+//!                          ◀── Receipt{offer}    while the target listens for it
 //! ```
+
+use std::net::IpAddr;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::order::Instance;
+use hedgerow_files::direct::Key;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, RECORD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
@@ -37,12 +42,18 @@ pub(super) struct Records {
     pub(super) is_delta: bool,
     /// Whether no fsync needs these records yet. Only a target that has sent [`Receipt::written`] is told so.
     pub(super) may_delay_sync: bool,
+    /// Asks for an [`Offer`] at this address of the target.
+    pub(super) wants_link: Option<IpAddr>,
 }
 
 impl Records {
     /// Asks a target to sync what it has written.
     pub(super) fn sync_request() -> Self {
         Self::default()
+    }
+
+    pub(super) fn link_request(ip: IpAddr) -> Self {
+        Self { may_delay_sync: true, wants_link: Some(ip), ..Self::default() }
     }
 }
 
@@ -56,4 +67,12 @@ pub(super) struct Receipt {
     pub(super) base: Option<CkptId>,
     /// The end of the log with the records that are not synced yet. None from a release that syncs each message.
     pub(super) written: Option<Position>,
+    pub(super) offer: Option<Offer>,
+}
+
+/// Where the target listens for a [direct link](super::direct).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) port: u16,
+    pub(super) key: Key,
 }

@@ -1,6 +1,7 @@
 //! Sends the log of one instance to one target, and forwards the target's receipts (acknowledgements).
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, mem};
@@ -16,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::direct::{self, CONNECT_TIMEOUT};
 use super::feed::{Ends, Feed};
 use super::messages::{Hello, Receipt, Records};
 use super::reader::Reader;
@@ -28,6 +30,11 @@ use crate::serve::paced;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 /// The longest delay of that backoff.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A service gets a direct link after so many reports with new fsyncs.
+const FSYNCS_BEFORE_LINK: u32 = 4;
+/// The pause after an attempt to make a direct link. It doubles after each failure.
+const LINK_PAUSE_MIN: Duration = Duration::from_secs(2);
+const LINK_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Keeps a stream open to one target, until this is dropped.
 #[derive(Debug)]
@@ -94,6 +101,8 @@ struct Flow<'p> {
     receipt: watch::Sender<Receipt>,
     in_flight: Mutex<InFlight>,
     governor: Arc<Mutex<Governor>>,
+    /// The address at which the target is to be asked for a direct link.
+    link_request: watch::Sender<Option<IpAddr>>,
 }
 
 impl Stream<'_> {
@@ -111,11 +120,46 @@ impl Stream<'_> {
             receipt: watch::Sender::default(),
             in_flight: Mutex::default(),
             governor: Arc::default(),
+            link_request: watch::Sender::default(),
         };
         tokio::select! {
             ended = self.read_receipts(&mut incoming, &flow) => ended,
             ended = self.send_records(&mut outgoing, &flow) => ended,
+            never = self.keep_link(swarm, &flow) => match never {},
         }
+    }
+
+    /// Gives the file server a direct link to the target, whenever it may have one and syncs.
+    async fn keep_link(&self, swarm: &Swarm, flow: &Flow<'_>) -> Infallible {
+        let (mut ends, mut pause) = (self.feed.ends.subscribe(), LINK_PAUSE_MIN);
+        loop {
+            for _ in 0..FSYNCS_BEFORE_LINK {
+                let covered = ends.borrow_and_update().covered;
+                // The sender outlives this function.
+                let _ = ends.wait_for(|ends| ends.covered != covered).await;
+            }
+            // A target of release 0.4.0 does not say what it has written, and knows no such link.
+            let is_wanted =
+                flow.receipt.borrow().written.is_some() && self.feed.lacks_link(self.to);
+            let Some(ip) = swarm.ip_of(self.to).filter(|_| is_wanted) else { continue };
+
+            let made = self.make_link(ip, flow).await.inspect_err(|error| {
+                tracing::debug!(instance = %self.feed.instance, %ip, %error, "its log gets no direct link");
+            });
+            pause = if made.is_ok() { LINK_PAUSE_MIN } else { LINK_PAUSE_MAX.min(pause * 2) };
+            sleep(pause).await;
+        }
+    }
+
+    async fn make_link(&self, ip: IpAddr, flow: &Flow<'_>) -> io::Result<()> {
+        let mut receipts = flow.receipt.subscribe();
+        let earlier = receipts.borrow().offer;
+        flow.link_request.send_replace(Some(ip));
+
+        let offered = receipts.wait_for(|it| it.offer.is_some() && it.offer != earlier);
+        let offer = timeout(CONNECT_TIMEOUT, offered).await?.ok().and_then(|it| it.offer);
+        let offer = offer.ok_or(io::ErrorKind::BrokenPipe)?;
+        self.feed.hand_over(self.to, direct::connect((ip, offer.port).into()).await?, offer.key)
     }
 
     /// Gives each receipt to the ledger, and its credit to the sending direction.
@@ -159,10 +203,19 @@ impl Stream<'_> {
         let mut syncing = None::<Position>;
         let Feed { folder, bases, .. } = self.feed;
         let mut reader = Reader::new(folder.segments(), bases.clone(), flow.governor.clone());
+        let mut link_request = flow.link_request.subscribe();
 
         loop {
+            let wanted_at = Some(link_request.borrow_and_update())
+                .filter(|it| it.has_changed())
+                .and_then(|it| *it);
+            if let Some(ip) = wanted_at {
+                flow.send(outgoing, &framed(&Records::link_request(ip))?).await?;
+            }
+
             let Ends { sendable, covered } = *ends.borrow_and_update();
-            let Receipt { synced, written, base, .. } = *receipts.borrow_and_update();
+            let Receipt { written, base, .. } = *receipts.borrow_and_update();
+            let synced = self.feed.synced_by(self.to);
             // A target that has got a newer state needs nothing from before that state.
             (sent, syncing) = (sent.max(synced), syncing.max(synced));
             let may_delay_sync = written.is_some() && syncing >= covered;
@@ -172,6 +225,10 @@ impl Stream<'_> {
                 Some((from, to)) => reader.message(from, to, base).await?,
                 None => None,
             };
+            if message.is_none() && self.feed.synced_by(self.to) > synced {
+                // The direct link has delivered these records meanwhile, so they may be freed.
+                continue;
+            }
             let now_stuck_at = unsent.filter(|_| message.is_none()).map(|(from, _)| from);
             if mem::replace(&mut stuck_at, now_stuck_at) != now_stuck_at {
                 self.feed.set_stuck(self.to, stuck_at);
@@ -186,10 +243,14 @@ impl Stream<'_> {
                 None if !may_delay_sync && syncing < sent => framed(&Records::sync_request())?,
                 None => {
                     let awaits_receipt = written.max(synced) < sent || synced < syncing;
-                    // Both senders outlive this function.
+                    // The senders outlive this function.
                     tokio::select! {
                         _ = ends.changed() => continue,
                         _ = receipts.changed() => continue,
+                        _ = link_request.changed() => {
+                            link_request.mark_changed();
+                            continue;
+                        }
                         () = sleep(SILENCE_TIMEOUT), if awaits_receipt => return Err(WireError::Silent),
                     }
                 }

@@ -2,13 +2,16 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::order::Instance;
 use hedgerow_network::swarm::BulkStream;
+use tokio::sync::watch;
 
+use super::direct;
 use super::inbox::Session;
 use super::messages::{BATCH_BYTES_MAX, Hello, Records};
 use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
@@ -28,9 +31,11 @@ pub async fn receive<F: Future<Output = Option<Arc<Session>>>>(
     };
 
     let _guard = CloseOnDrop(&session);
+    let link_request = watch::Sender::default();
     tokio::select! {
         ended = send_receipts(&mut outgoing, &session) => ended,
-        Err(error) = read_records(&mut incoming, &session) => Err(error),
+        Err(error) = read_records(&mut incoming, &session, &link_request) => Err(error),
+        never = offer_links(&session, link_request.subscribe()) => match never {},
     }
 }
 
@@ -58,12 +63,35 @@ async fn send_receipts(outgoing: &mut Outgoing, session: &Session) -> Result<(),
     }
 }
 
+/// Listens for one direct link after each request.
+async fn offer_links(
+    session: &Session,
+    mut request: watch::Receiver<Option<IpAddr>>,
+) -> Infallible {
+    loop {
+        // This cannot fail: the caller owns the sender.
+        let _ = request.changed().await;
+        let Some(ip) = *request.borrow_and_update() else { continue };
+        if let Err(error) = direct::offer(session, ip).await {
+            tracing::debug!(%ip, %error, "the log gets no direct link");
+        }
+    }
+}
+
 /// Gives each batch of records to the thread of the session.
-async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infallible, WireError> {
+async fn read_records(
+    incoming: &mut Incoming,
+    session: &Session,
+    link_request: &watch::Sender<Option<IpAddr>>,
+) -> Result<Infallible, WireError> {
     let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
     incoming.bytes = 0;
     loop {
         let records: Records = incoming.receive(Duration::MAX).await?.ok_or_else(gone)?;
+        if records.wants_link.is_some() {
+            link_request.send_replace(records.wants_link);
+        }
+
         let length = records.bytes as usize;
         if length > BATCH_BYTES_MAX {
             let what = format!("{length} bytes of a log, at most {BATCH_BYTES_MAX} allowed");

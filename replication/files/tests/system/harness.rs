@@ -146,7 +146,7 @@ impl Drop for Served {
     }
 }
 
-pub(crate) struct Follower(OwnedFd);
+pub(crate) struct Follower(pub(crate) OwnedFd);
 
 impl Follower {
     /// Waits for the first progress report that satisfies `predicate`.

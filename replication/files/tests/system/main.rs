@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod control;
+mod direct;
 mod disk;
 mod folder;
 mod guard;

@@ -80,6 +80,7 @@ impl Routes {
             changed_relay: None,
             was_relayed: false,
         });
+        entry.peer.set_ip(id, ip);
         if relay.is_some() {
             entry.was_relayed = true;
             entry.peer.set_relayed(id);

@@ -1,5 +1,6 @@
 //! What each connection of a peer is used for, so that `paths` can choose between the connections.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use libp2p::swarm::ConnectionId;
@@ -59,6 +60,18 @@ impl Peer {
         if let Some(link) = self.lock().links.get_mut(&connection) {
             link.is_relayed = true;
         }
+    }
+
+    pub(in crate::swarm) fn set_ip(&self, connection: ConnectionId, ip: Option<IpAddr>) {
+        if let Some(link) = self.lock().links.get_mut(&connection) {
+            link.ip = ip;
+        }
+    }
+
+    /// The address at the other end of the primary connection.
+    pub(in crate::swarm) fn ip(&self) -> Option<IpAddr> {
+        let state = self.lock();
+        state.links.get(&state.primary?)?.ip
     }
 
     pub(in crate::swarm) fn usage(&self, connection: ConnectionId) -> Usage {
