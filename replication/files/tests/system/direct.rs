@@ -39,7 +39,7 @@ impl Linked {
             let commit = commit(&file, 100);
             thread::sleep(Duration::from_millis(300));
             let is_direct = commit.is_finished();
-            follower.answer(u64::MAX);
+            answer(&served, &follower, &commit);
             is_direct
         });
         Some(Self { file, socket: socket?, lags, follower, served })
@@ -49,12 +49,17 @@ impl Linked {
     fn assert_needs_the_agent(&self, bytes: usize) {
         let waiting = [commit(&self.file, bytes)];
         assert_blocked(&waiting);
-        self.follower.answer(self.follower.until(|it| it.ticket > it.answered).ticket);
-        eventually(|| {
-            self.follower.answer(u64::MAX);
-            waiting[0].is_finished()
-        });
+        self.follower.until(|it| it.ticket > it.answered);
+        answer(&self.served, &self.follower, &waiting[0]);
     }
+}
+
+/// Answers a commit by its own ticket, so that no late answer can cover the next one.
+fn answer(served: &Served, follower: &Follower, commit: &thread::JoinHandle<()>) {
+    eventually(|| {
+        follower.answer(served.control.flush().unwrap().ticket);
+        commit.is_finished()
+    });
 }
 
 /// Gives the server a link to a standby that checks that the records have no gap.

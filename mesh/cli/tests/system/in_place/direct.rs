@@ -44,8 +44,11 @@ fn a_standby_that_returns_gets_a_link_again() {
     commit_until_linked(&cluster, active, standby);
     cluster.cut_power(standby);
     cluster.up(standby);
-    write(&cluster, active, COMMITS);
-    until_both_have(&cluster, &content(&live_folder(&cluster, active)));
-    let (active, standby) = protected(&cluster);
     commit_until_linked(&cluster, active, standby);
+    let last = content(&live_folder(&cluster, active));
+
+    assert_eq!(protected(&cluster), (active, standby));
+    cluster.cut_power(active);
+    until_runs_on(&cluster, standby);
+    assert!(content(&live_folder(&cluster, standby)) == last);
 }
