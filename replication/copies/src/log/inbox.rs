@@ -1,12 +1,14 @@
 //! The target's side: one thread for each instance writes the log that arrives, and syncs it when an fsync needs that.
-//! A direct link has a second thread.
+//! A direct [link] has a second thread.
 //!
 //! The driver opens and closes a session in the same loop iteration in which the node decides. So a receipt (an
 //! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
 
+mod link;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -15,7 +17,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_files::direct::{Key, StandbyEnd};
+use hedgerow_files::direct::Key;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Checker, LogError, Position};
 use hedgerow_sys::threads::SpawnThread as _;
@@ -171,15 +173,6 @@ struct Mailbox {
     is_closed: bool,
 }
 
-impl Mailbox {
-    fn close_link(&mut self) {
-        self.new_link = None;
-        if let Some(socket) = self.link.take() {
-            let _ = socket.shutdown(Shutdown::Both);
-        }
-    }
-}
-
 /// The inbox that the threads of a session share. It is open from the first state until the end of the session.
 type Shared = Mutex<Option<Appender>>;
 
@@ -231,17 +224,6 @@ impl Session {
         drop(mailbox);
         self.posted.notify_one();
         fits
-    }
-
-    /// Gives a direct link to the session, in the place of the one before.
-    pub(super) fn post_link(&self, socket: TcpStream, key: Key) -> io::Result<()> {
-        let mut mailbox = self.mailbox();
-        mailbox.close_link();
-        if !mailbox.is_closed {
-            (mailbox.link, mailbox.new_link) = (Some(socket.try_clone()?), Some((socket, key)));
-            self.posted.notify_one();
-        }
-        Ok(())
     }
 
     /// Gives the sender flow-control credit. A small amount waits for the next receipt.
@@ -375,31 +357,6 @@ impl Session {
             });
             appender.record_receipt();
         }
-    }
-
-    /// Writes, syncs and confirms the records of a direct link, until that is closed. Only the inbox gives an error: without
-    /// the link, the records come through the agents.
-    fn serve_link(&self, socket: TcpStream, key: &Key, shared: &Shared) -> Result<(), InboxError> {
-        let Ok(mut link) = StandbyEnd::accept(socket, key) else { return Ok(()) };
-        while let Ok((at, records)) = link.receive() {
-            let mut appender = locked(shared);
-            let Some(appender) = appender.as_mut() else { break };
-            appender.append(at, records)?;
-            if link.has_more() {
-                continue;
-            }
-
-            // The active learns of this from its file server, so the stream stays asleep.
-            let (synced, written) = appender.commit(true)?;
-            self.receipt.send_if_modified(|receipt| {
-                (receipt.synced, receipt.written) = (Some(synced), Some(written));
-                false
-            });
-            // The end of the session closes the socket, so no receipt follows it. An error ends the next `receive`.
-            let _ = link.confirm(synced);
-            appender.record_receipt();
-        }
-        Ok(())
     }
 
     /// The records of one message.
