@@ -395,7 +395,7 @@ impl Search {
 /// Newer data has a higher rank. A folder is newer than the copies of its epoch. But a service that commits need not sync
 /// its files, so a power cut can leave its folder behind the copies.
 fn rank(origin: Origin, commit: Commit) -> (u64, u64) {
-    let is_behind = origin.lost_power && commit == Commit::Standby;
+    let is_behind = origin.lost_power && origin.is_unsynced.unwrap_or(commit == Commit::Standby);
     (origin.epoch, origin.copy.unwrap_or(if is_behind { 0 } else { u64::MAX }))
 }
 
@@ -409,8 +409,9 @@ mod tests {
 
     #[test]
     fn a_folder_is_newer_than_the_copies_of_its_epoch_unless_it_may_lack_commits() {
-        let copy = |epoch, seq| Origin { epoch, copy: Some(seq), lost_power: false };
-        let folder = |epoch, lost_power| Origin { epoch, copy: None, lost_power };
+        let copy = |epoch, seq| Origin { epoch, copy: Some(seq), ..Origin::default() };
+        let folder =
+            |epoch, lost_power| Origin { epoch, copy: None, lost_power, is_unsynced: None };
         let rises =
             |all: &[Origin], commit| all.is_sorted_by(|a, b| rank(*a, commit) < rank(*b, commit));
         assert!(rises(&[folder(3, false), copy(4, 1), copy(4, 9), folder(4, true)], Commit::Async));
@@ -418,5 +419,9 @@ mod tests {
             &[copy(3, 9), folder(4, true), copy(4, 1), folder(4, false)],
             Commit::Standby
         ));
+        // The removed service had another setting than the new one.
+        let noted = |is_unsynced| Origin { is_unsynced: Some(is_unsynced), ..folder(4, true) };
+        assert!(rises(&[noted(true), copy(4, 1)], Commit::Async));
+        assert!(rises(&[copy(4, 1), noted(false)], Commit::Standby));
     }
 }

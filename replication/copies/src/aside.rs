@@ -482,19 +482,27 @@ pub struct Origin {
     pub copy: Option<u64>,
     /// Whether the board has lost power since the service ran in that folder.
     pub lost_power: bool,
+    /// Whether that run had `commit = "standby"`, and left its folder unsynced. None: that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_unsynced: Option<bool>,
 }
 
 impl Why {
     /// For the folder in which a removed service ran.
-    pub(crate) fn removed_folder(mark: &EpochMarker, about: impl Into<String>) -> Self {
-        let origin = Origin { epoch: mark.epoch.0, copy: None, lost_power: mark.lost_power() };
+    pub(crate) fn removed_folder(
+        mark: &EpochMarker,
+        is_unsynced: Option<bool>,
+        about: impl Into<String>,
+    ) -> Self {
+        let origin =
+            Origin { epoch: mark.epoch.0, copy: None, lost_power: mark.lost_power(), is_unsynced };
         Self { origin: Some(origin), ..Self::new(REMOVED_REASON, about) }
     }
 }
 
 impl Origin {
     pub(crate) fn of_copy(id: CheckpointId) -> Self {
-        Self { epoch: id.epoch.0, copy: Some(id.seq), lost_power: false }
+        Self { epoch: id.epoch.0, copy: Some(id.seq), ..Self::default() }
     }
 }
 

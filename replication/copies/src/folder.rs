@@ -5,7 +5,8 @@
 //! folder is a leftover, and is prepared again from the store. So the next start repairs a crash at any step.
 //!
 //! The marker also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
-//! After a power cut, its folder may be older than the acknowledged writes. Then the newest state in the store is used.
+//! After a power cut, its folder may be older than the acknowledged writes. Then the newest state in the store is used,
+//! also if the service no longer commits ([`last_run`]).
 //!
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
 //! start while that disk is missing ([`identity`]). A link that the service has made is not followed ([`links`]).
@@ -15,6 +16,7 @@
 mod diagnosis;
 pub(crate) mod identity;
 pub mod last_images;
+pub(crate) mod last_run;
 pub mod legacy;
 pub mod links;
 mod notes;

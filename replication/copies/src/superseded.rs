@@ -33,6 +33,11 @@ pub enum Superseded {
 impl Superseded {
     pub(crate) const ALL: [Self; 4] = [Self::Split, Self::Restored, Self::Older, Self::Newer];
 
+    /// [`Self::ALL`] and the notes of trials. No service continues in a folder with one of these.
+    pub(crate) fn with_trials() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().chain([Self::Trial, Self::Unpassed])
+    }
+
     /// Records that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
     pub fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
         Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)

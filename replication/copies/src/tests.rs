@@ -15,6 +15,7 @@ mod removals;
 mod scrub;
 mod transfer;
 mod undo;
+mod unsynced;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -9,6 +9,7 @@ pub mod last_run;
 pub mod preserve;
 pub mod start;
 pub mod undo;
+mod unsynced;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;

@@ -5,6 +5,7 @@ use core::time::Duration;
 use super::Node;
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
+use crate::interface::io::Begin;
 use crate::parts::copies::Source;
 use crate::parts::failover::active::Assignment;
 use crate::service::order::{FsyncStatus, Instance, Serving};
@@ -38,6 +39,12 @@ impl Node {
                 .get(&row.spec)
                 .is_some_and(|spec| self.failover.continues_folder(&self.holdings, row, spec))
         })
+    }
+
+    /// How an instance resumes if its last run had `commit = "standby"`. None: it has lost its commits.
+    #[doc(hidden)]
+    pub fn resume_from_commits(&self, instance: &Instance) -> Option<Begin> {
+        self.failover.assignment(instance)?.resume_from_commits(&self.holdings)
     }
 
     /// The age of the newest copy on another board. The write log on that board counts as part of the copy.

@@ -150,6 +150,8 @@ impl Subject<'_> {
             if let Err(error) = secured.map_err(failed)? {
                 tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older states");
             }
+            let synced = self.queue().await?.run(|worker| worker.sync_ended_run()).await;
+            synced.map_err(failed)?.map_err(|why| error(NOT_COPIED, why.to_string()))?;
         }
         let sync = move || std::io::Result::Ok(rustix::fs::syncfs(folder.open_itself()?)?);
         let synced = on_thread(sync).await?;

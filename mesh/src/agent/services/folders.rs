@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use hedgerow_copies::folder::legacy::is_in_image;
 use hedgerow_copies::folder::links;
-use hedgerow_copies::worker::start::adopt_after_reboot;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
@@ -35,7 +34,8 @@ impl Services {
         let Some((spec, epoch)) = stopped else { return };
         if let Some(queue) = self.copies.store_for(instance).ok().filter(|_| survives_reboot(spec))
         {
-            queue.put(move |it| adopt_after_reboot(it, epoch));
+            let after_commits = node.resume_from_commits(instance);
+            queue.put(move |it| it.adopt_after_reboot(epoch, after_commits));
         }
     }
 }

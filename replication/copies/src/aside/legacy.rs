@@ -17,7 +17,7 @@ impl Origin {
         if let Some((_, state)) = about.split_once(", state ") {
             let (epoch, seq) = state.split_once('.')?;
             let (epoch, copy) = (epoch.parse().ok()?, Some(seq.parse().ok()?));
-            return Some(Self { epoch, copy, lost_power: false });
+            return Some(Self { epoch, copy, ..Self::default() });
         }
         let epoch = match about.split_once(", of epoch ") {
             Some((_, rest)) => rest.split(' ').next()?.parse().ok()?,

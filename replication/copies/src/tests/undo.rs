@@ -21,6 +21,8 @@ pub(super) fn version(number: u8) -> NextVersion {
         continues: true,
         is_hosted: false,
         has_log: true,
+        commits: false,
+        after_commits: None,
         allows_in_place: false,
     }
 }

@@ -32,6 +32,7 @@ use crate::damage::Replay;
 use crate::disk::{LOST_AND_FOUND, RESERVE_BYTES, lacks_space};
 use crate::error::{FolderError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder, forget_disk, has_files, is_empty};
+use crate::folder::last_run::LAST_RUN;
 use crate::folder::legacy::is_own_link;
 use crate::folder::{EpochMarker, MARK, forget};
 use crate::in_place::place::copy::Selection;
@@ -164,9 +165,8 @@ impl StoreWorker {
         let is_of_run = |mark: &EpochMarker| mark.epoch == id.epoch || mark.epoch == epoch;
         let Some(mark) = EpochMarker::read(service)?.filter(is_of_run) else { return Ok(false) };
 
-        let mut notes =
-            Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
-        let is_superseded = notes.any(|note| note.recorded_epoch(service) >= Some(mark.epoch));
+        let is_superseded =
+            Superseded::with_trials().any(|note| note.recorded_epoch(service) >= Some(mark.epoch));
         let found = StateFolder::find(service, &mark.state)?;
         Ok(!is_superseded && found.identify() == FolderMatch::Same && !is_empty(found.path()))
     }
@@ -222,15 +222,13 @@ impl StoreWorker {
     pub(crate) fn is_folder_outdated(&self, state: &str, (epoch, root): (Epoch, &Meta)) -> bool {
         let service = &self.site.service;
         let Ok(Some(mark)) = EpochMarker::read(service) else { return false };
-        let mut notes =
-            Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
         let Ok(folder) = Folder::open(service) else { return false };
 
         self.has_all_fsyncs(epoch, &mark)
             && mark.state == state
             && !self.site.is_live()
             && (read_since(root)..epoch).contains(&mark.epoch)
-            && !notes.any(|note| folder.has(note.file()))
+            && !Superseded::with_trials().any(|note| folder.has(note.file()))
             && self.storage.catalog.full_state().is_none()
             && folder.folder(state).is_ok_and(|files| !files.has(LOST_AND_FOUND))
             && StateFolder::find(service, state)
@@ -275,7 +273,7 @@ impl StoreWorker {
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
             mark.epoch.0
         );
-        let why = why_removed(&service, &mark, &about);
+        let why = why_removed(self, &mark, &about);
         // A state of a later epoch belongs to a new service of this name, which needs the store.
         let is_old = |id: &CheckpointId| id.epoch <= last;
         let takes_store =
@@ -301,7 +299,7 @@ impl StoreWorker {
 
         // While the marker exists, a listing waits until the data has reached its final path.
         self.images.empty_image();
-        let other_files = [MARK, Superseded::Unpassed.file(), Superseded::Edited.file()];
+        let other_files = [MARK, LAST_RUN, Superseded::Unpassed.file(), Superseded::Edited.file()];
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain(other_files) {
             forget(&service, file)?;
         }
@@ -732,11 +730,11 @@ pub(crate) fn store_since(state: &Path, epoch: Epoch) {
 }
 
 /// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
-pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
-    if is_unpassed(service, mark.epoch) {
+pub(super) fn why_removed(worker: &StoreWorker, mark: &EpochMarker, about: &str) -> Why {
+    if is_unpassed(&worker.site.service, mark.epoch) {
         return Superseded::Unpassed.why();
     }
-    Why::removed_folder(mark, about)
+    Why::removed_folder(mark, worker.last_run(mark).map(|run| run.is_unsynced), about)
 }
 
 fn why_last_copy() -> Why {

@@ -111,7 +111,7 @@ pub fn begin(
                 && !is_empty(folder)
             {
                 // This board has missed that a service of this name was removed.
-                let why = preserve::why_removed(service, mark, "the files of a removed service");
+                let why = preserve::why_removed(worker, mark, "the files of a removed service");
                 preserve::set_aside(worker, (service, state), why, None)?;
             }
             make_empty(service, state)?;
@@ -124,16 +124,6 @@ pub fn begin(
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
     finish(service, state, epoch)
-}
-
-/// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
-pub fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
-    let service = worker.site.service.clone();
-    let mark = EpochMarker::read(&service).ok().flatten();
-    if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
-        // The capture reports a missing folder.
-        let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
-    }
 }
 
 /// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by

@@ -14,7 +14,7 @@ use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::interface::io::Begin;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_sys::beneath::Folder;
@@ -25,6 +25,7 @@ use crate::aside::walk;
 use crate::board::Board;
 use crate::disk::lacks_space;
 use crate::error::{CaptureFailure, FolderError, NotUndoable, StorageError};
+use crate::folder::last_run::LastRun;
 use crate::folder::{self, EpochMarker};
 use crate::kept::undo_list::{UndoState, days_of};
 use crate::layout::STATES;
@@ -52,6 +53,10 @@ pub struct NextVersion {
     pub(crate) is_hosted: bool,
     /// Whether it has the write log. Only then can a file server guard an undo state in place.
     pub(crate) has_log: bool,
+    /// Whether it has `commit = "standby"`.
+    pub(crate) commits: bool,
+    /// How the service resumes if its last run had that setting. None: it has lost its commits.
+    pub(crate) after_commits: Option<Begin>,
     /// Whether all members can hold states in place.
     pub(crate) allows_in_place: bool,
 }
@@ -67,6 +72,8 @@ impl NextVersion {
             continues: row.is_some_and(|row| row.previous != Epoch::default()),
             is_hosted: spec.is_hosted(),
             has_log: spec.later.log.is_some(),
+            commits: spec.replicate.commit == Commit::Standby,
+            after_commits: node.resume_from_commits(instance),
             allows_in_place: node.members().below(WIRE_IN_PLACE).next().is_none(),
         }
     }
@@ -120,13 +127,14 @@ pub fn begin(
         }
     }
 
+    let continues = next.continues || worker.continues_folder;
+    let Some(begin) = worker.follow_last_run(begin, next)? else { return Ok(Begun::Lost) };
     let begun = start::begin(worker, service, state, epoch, begin)?;
     if begun != Begun::Ready {
         return Ok(begun);
     }
 
     // Otherwise the prepared folder is kept, if it holds what that version wrote.
-    let continues = next.continues || worker.continues_folder;
     let has_written = |(_, written_in): &(Digest16, Epoch)| {
         *written_in == epoch
             || (continues && matches!(begin, Begin::From(id) if id.epoch == *written_in))
@@ -148,6 +156,7 @@ pub fn begin(
         worker.storage.expire_undo_states(0, 0, None)?;
     }
 
+    LastRun { version: next.digest, is_unsynced: next.commits }.record(service)?;
     worker.storage.record_writer(Some((next.digest, epoch)));
     trial::before_start(service, epoch, next.stored.is_some())?;
     trial::tell_guard(&worker.site, next.stored.is_some())?;
@@ -155,12 +164,18 @@ pub fn begin(
 }
 
 /// Records the version of an instance that an earlier release has started here.
-pub fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)) {
-    let mark = EpochMarker::read(&worker.site.service).ok().flatten();
-    let is_known =
-        worker.storage.catalog.writer().is_some_and(|(_, written_in)| written_in == epoch);
-    if !is_known && mark.is_some_and(|mark| mark.epoch == epoch) {
-        worker.storage.record_writer(Some((digest, epoch)));
+pub fn adopt(worker: &mut StoreWorker, (version, epoch): (Digest16, Epoch), commits: bool) {
+    let service = worker.site.service.clone();
+    let mark = EpochMarker::read(&service).ok().flatten();
+    let Some(mark) = mark.filter(|mark| mark.epoch == epoch) else { return };
+
+    if worker.storage.catalog.writer().is_none_or(|(_, written_in)| written_in != epoch) {
+        worker.storage.record_writer(Some((version, epoch)));
+    }
+    let is_writer = worker.storage.catalog.writer() == Some((version, epoch));
+    if is_writer && worker.last_run(&mark).is_none() {
+        // The next call tries again.
+        let _ = LastRun { version, is_unsynced: commits }.record(&service);
     }
 }
 

@@ -60,7 +60,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, OnIsolation, PORTS_MAX, Restart, ServiceSpec};
-use crate::state::holdings::INSTANCES_MAX;
+use crate::state::holdings::{Holdings, INSTANCES_MAX};
 use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::record::Name;
@@ -731,6 +731,13 @@ impl Failover {
 }
 
 impl Assignment {
+    /// How a run with `commit = "standby"` resumes. None: this board has captured states, and has none now, while the
+    /// standby has a copy. So its store is lost, and nothing shows whether the folder has every acknowledged write.
+    pub(crate) fn resume_from_commits(&self, holdings: &Holdings) -> Option<Begin> {
+        let own = holdings.start_of(&self.row);
+        (own.is_some() || !self.has_acknowledged()).then_some(Begin::GoOn { after_power_cut: own })
+    }
+
     /// Chooses the data with which an instance begins. `None`: it cannot start, because its state has not arrived yet
     /// or is lost. A lost state is recorded in the assignment.
     fn choose_begin(&mut self, ctx: &CallContext<'_>, spec: &ServiceSpec) -> Option<Begin> {
@@ -743,13 +750,12 @@ impl Assignment {
         let commits = spec.replicate.commit == Commit::Standby;
 
         match ctx.holdings.start_of(&self.row) {
-            // This board captured states, and has none now, while the standby has a copy: the store of this
-            // board is lost. So nothing shows whether the folder still has every acknowledged write.
-            None if resumes && commits && self.has_acknowledged() => {
-                self.lost = true;
-                None
+            _ if resumes && commits => {
+                let begin = self.resume_from_commits(ctx.holdings);
+                self.lost |= begin.is_none();
+                begin
             }
-            own if resumes => Some(Begin::GoOn { after_power_cut: own.filter(|_| commits) }),
+            _ if resumes => Some(Begin::GoOn { after_power_cut: None }),
             Some(id) => Some(Begin::From(id)),
             // The driver fetches the state that an operator has uploaded (rule `given-state-or-no-start`).
             None if self.row.base.is_given() => None,

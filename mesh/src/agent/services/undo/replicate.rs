@@ -11,6 +11,7 @@ use hedgerow_copies::worker::undo::adopt;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::trust::remote::Verb;
@@ -40,6 +41,7 @@ struct Situation {
     days: u16,
     history: History,
     has_log: bool,
+    commits: bool,
     /// Changes when this board loses an undo state, which the other board may still have.
     losses: u64,
     /// The ordered version and its epoch, if this board is the active.
@@ -72,6 +74,7 @@ impl Situation {
             days: days_of(spec),
             history: History::of(spec),
             has_log: spec.later.log.is_some(),
+            commits: spec.replicate.commit == Commit::Standby,
             losses,
             here: (row.active == me).then(|| (spec.digest(), epoch)),
             started: node.directory().serving(&instance).map(|it| (it.epoch, it.spec)),
@@ -135,7 +138,7 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, history, has_log, here, peer, .. }, of) =
+        let (Situation { base, days, history, has_log, commits, here, peer, .. }, of) =
             (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
@@ -143,7 +146,7 @@ impl Client {
             worker.storage.catalog.history = history;
             worker.storage.has_log = has_log;
             if let Some(writer) = here {
-                adopt(worker, writer);
+                adopt(worker, writer, commits);
             }
             worker
                 .storage

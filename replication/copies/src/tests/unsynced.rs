@@ -1,0 +1,114 @@
+//! Starts after a reboot, when `commit = "standby"` was set or removed since the last run.
+
+use super::undo::version;
+use super::*;
+use crate::folder::EpochMarker;
+use crate::folder::last_run::LAST_RUN;
+use crate::queue::{Queue, StoreWorkers};
+use crate::worker::undo::{self, NextVersion};
+
+/// A board whose state 3.1 says `stored`, and whose folder says `folder`.
+struct Board {
+    queue: Queue,
+    _workers: StoreWorkers,
+    home: Home,
+}
+
+impl Board {
+    async fn after_run(commits: bool) -> Self {
+        let home = Home::new();
+        let (workers, queue) = stores(&home);
+        let board = Self { queue, _workers: workers, home };
+        fs::create_dir_all(board.home.service()).unwrap();
+        board.start(3, FRESH, NextVersion { commits, ..version(1) }).await;
+        board.write("stored");
+        captured(&board.queue, &board.home.service(), id(3, 1)).await.unwrap();
+        board.write("folder");
+        board
+    }
+
+    async fn start(&self, epoch: u64, how: Begin, next: NextVersion) -> Begun {
+        on(&self.queue, move |worker| {
+            let service = worker.site.service.clone();
+            (worker.replays_log, worker.continues_folder) = (epoch > 3, epoch > 3);
+            undo::begin(worker, (&service, "state"), (Epoch(epoch), how), next).unwrap()
+        })
+        .await
+    }
+
+    fn reboot(&self) {
+        let mark = EpochMarker::read(&self.home.service()).unwrap().unwrap();
+        EpochMarker { boot: "earlier".to_owned(), ..mark }.write(&self.home.service()).unwrap();
+    }
+
+    fn write(&self, text: &str) {
+        fs::write(self.home.state().join("orders"), text).unwrap();
+    }
+
+    fn read(&self) -> String {
+        fs::read_to_string(self.home.state().join("orders")).unwrap()
+    }
+}
+
+fn from_commits() -> Begin {
+    Begin::GoOn { after_power_cut: Some(id(3, 1)) }
+}
+
+#[tokio::test]
+async fn a_restart_after_a_reboot_follows_the_setting_of_the_last_run() {
+    for (had_commits, how, expected) in
+        [(true, RESUME, "stored"), (false, from_commits(), "folder")]
+    {
+        let board = Board::after_run(had_commits).await;
+        board.reboot();
+        let after_commits = Some(from_commits());
+        let next = NextVersion { commits: !had_commits, after_commits, ..version(2) };
+        assert_eq!(board.start(3, how, next).await, Begun::Ready);
+        assert_eq!(board.read(), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_unsynced_folder_does_not_replace_lost_commits() {
+    let board = Board::after_run(true).await;
+    board.reboot();
+    assert_eq!(board.start(3, RESUME, version(2)).await, Begun::Lost);
+}
+
+#[tokio::test]
+async fn a_recovery_sets_an_unsynced_folder_aside_and_keeps_an_undo_state() {
+    for (had_commits, reboots, expected) in
+        [(true, true, "stored"), (true, false, "folder"), (false, true, "folder")]
+    {
+        let board = Board::after_run(had_commits).await;
+        if reboots {
+            board.reboot();
+        }
+        board.start(5, Begin::From(id(3, 1)), NextVersion { continues: false, ..version(2) }).await;
+        assert_eq!(board.read(), expected);
+        assert_eq!(set_aside(&board.home, "newer").len(), usize::from(expected == "stored"));
+        assert_eq!(on(&board.queue, |it| it.storage.catalog.undo_list().states.len()).await, 1);
+    }
+}
+
+#[tokio::test]
+async fn a_run_of_an_earlier_release_is_continued_only_by_the_same_version() {
+    for (number, expected) in [(1, "folder"), (2, "stored")] {
+        let board = Board::after_run(false).await;
+        fs::remove_file(board.home.service().join(LAST_RUN)).unwrap();
+        board.reboot();
+        board.start(5, Begin::From(id(3, 1)), version(number)).await;
+        assert_eq!(board.read(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_service_returns_to_its_commits_once_and_then_keeps_its_edits() {
+    let board = Board::after_run(true).await;
+    for expected in ["stored", "edited"] {
+        board.reboot();
+        on(&board.queue, |it| it.adopt_after_reboot(Epoch(3), Some(from_commits()))).await;
+        assert_eq!(board.read(), expected);
+        board.write("edited");
+    }
+}
