@@ -23,6 +23,7 @@ pub(crate) mod tests;
 
 use hedgerow_replication::CkptId;
 
+pub(crate) use self::apply::Attempt;
 pub use self::demand::Demand;
 pub(crate) use self::plan::{Change, changes};
 pub(crate) use self::stage::{STAGE_RESERVE_BYTES, Stage};
@@ -60,7 +61,7 @@ impl Volume {
 
         // From this commit on, the fold is finished even after a power cut.
         self.commit(intent)?;
-        self.finish_fold()?;
+        self.finish_fold(Attempt::First)?;
         self.collect_if_due()
     }
 }

@@ -35,7 +35,7 @@ pub use self::rescan::Rescanned;
 use self::reserve::Reserve;
 pub use self::scrub::{CheckedSlice, Replaced, ScrubCursor, Verdict};
 pub use self::verifier::Verifier;
-use crate::fold::Stage;
+use crate::fold::{Attempt, Stage};
 use crate::fs::{Area, Fs, Spot};
 use crate::packs::Packs;
 use crate::state::{CHUNK, Kind, Node, Number, View};
@@ -91,7 +91,7 @@ impl Volume {
         let mut volume = Self::load(Trees::open(vfs.clone())?, vfs, fs)?;
         // This frees space without a commit.
         volume.packs.remove_unused()?;
-        volume.finish_fold()?;
+        volume.finish_fold(Attempt::Repeated)?;
         volume.sweep_limbo()?;
         Ok(volume)
     }

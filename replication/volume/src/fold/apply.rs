@@ -11,9 +11,17 @@ use crate::tree::{Keys, Root};
 use crate::volume::{Chunk, Phase, Record, Slot, Volume, spot};
 use crate::{Error, Result};
 
+/// Whether a fold may have written to the files before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    First,
+    /// After a failed sync, a file may show bytes that its disk lacks. So whole chunks are written again.
+    Repeated,
+}
+
 impl Volume {
     /// Does nothing without an intent.
-    pub(crate) fn finish_fold(&mut self) -> Result<()> {
+    pub(crate) fn finish_fold(&mut self, attempt: Attempt) -> Result<()> {
         if self.record.phase == Phase::Rest {
             return Ok(());
         }
@@ -33,13 +41,13 @@ impl Volume {
 
         // A new name changes the time of its folder, so content and metadata follow all names.
         let mut inodes = Inodes::new(&self.trees, &self.record.inodes);
-        self.plan().try_for_each(|change| self.complete(&change?, &mut inodes))?;
+        self.plan().try_for_each(|change| self.complete(&change?, &mut inodes, attempt))?;
         for change in self.listed(&self.record.growing, Keys::all()) {
             let change = change?;
             // Only the files that the plan has not completed: the target may have changed.
             let next = changes(change.head, change.target, change.number).next().transpose()?;
             if next.is_none_or(|planned| planned.number != change.number) {
-                self.complete(&change, &mut inodes)?;
+                self.complete(&change, &mut inodes, attempt)?;
             }
         }
 
@@ -120,13 +128,13 @@ impl Volume {
     }
 
     /// Gives an entry its content and metadata, after all names have changed.
-    fn complete(&self, change: &Change<'_>, inodes: &mut Inodes) -> Result<()> {
+    fn complete(&self, change: &Change<'_>, inodes: &mut Inodes, attempt: Attempt) -> Result<()> {
         if change.new.is_none() {
             return inodes.forget(change.number);
         }
 
         if let Some(node) = change.new_file() {
-            self.write(change, node)?;
+            self.write(change, node, attempt)?;
         }
         if change.old.is_some() && !change.stays() {
             // An entry was replaced. That changes the time of its folder, but maybe none of its rows.
@@ -147,7 +155,7 @@ impl Volume {
     }
 
     /// Gives a file its size, its holes, and the new chunks that the stage has not written in place.
-    fn write(&self, change: &Change<'_>, node: &Node) -> Result<()> {
+    fn write(&self, change: &Change<'_>, node: &Node, attempt: Attempt) -> Result<()> {
         let at = spot(change.target, change.number)?;
         let file = self.fs.edit(&at)?;
 
@@ -159,7 +167,7 @@ impl Volume {
         // From this chunk on, the head says nothing about the file, so each gap between new chunks must become a hole.
         let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
         for chunk in change.chunks(0) {
-            let (index, _, id) = chunk?;
+            let (index, old, id) = chunk?;
             let Some(id) = id else {
                 clear(&*file, index..index + 1)?;
                 continue;
@@ -170,12 +178,37 @@ impl Volume {
             let chunk = Chunk::new(change.number, node, index, id);
             if !self.stage.is_in_place(&chunk)? {
                 let lost = || Error::damaged(format!("the new chunk {index} of {at} is lost"));
-                file.write_at(chunk.slot.offset(), &self.packs.get(&id)?.ok_or_else(lost)?)?;
+                let bytes = self.packs.get(&id)?.ok_or_else(lost)?;
+                if attempt == Attempt::First && old.is_some() {
+                    write_changed_pages(&*file, chunk.slot.offset(), &bytes)?;
+                } else {
+                    file.write_at(chunk.slot.offset(), &bytes)?;
+                }
             }
         }
 
         clear(&*file, unknown..node.size.div_ceil(CHUNK))
     }
+}
+
+/// Overwrites the chunk at `offset`. A database changes single pages, so only those that differ are written.
+fn write_changed_pages(file: &dyn File, offset: u64, bytes: &[u8]) -> Result<()> {
+    let mut old = vec![0; bytes.len()];
+    if file.read_at(offset, &mut old).ok() != Some(old.len()) {
+        return Ok(file.write_at(offset, bytes)?);
+    }
+
+    let pages = bytes.chunks(PAGE_BYTES).zip(old.chunks(PAGE_BYTES));
+    let differs: Vec<bool> = pages.map(|(new, old)| new != old).collect();
+    let mut start = 0;
+    for run in differs.chunk_by(bool::eq) {
+        let end = bytes.len().min(start + run.len() * PAGE_BYTES);
+        if run[0] {
+            file.write_at(offset + start as u64, &bytes[start..end])?;
+        }
+        start = end;
+    }
+    Ok(())
 }
 
 /// Makes a hole of these chunks.
@@ -186,3 +219,5 @@ fn clear(file: &dyn File, indexes: Range<u64>) -> Result<()> {
     }
     Ok(())
 }
+
+const PAGE_BYTES: usize = 4096;

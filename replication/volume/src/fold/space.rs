@@ -2,7 +2,7 @@
 
 use hedgerow_replication::CkptId;
 
-use super::{STAGE_RESERVE_BYTES, changes};
+use super::{Attempt, STAGE_RESERVE_BYTES, changes};
 use crate::state::{CHUNK, Editor, View as _};
 use crate::tree::Root;
 use crate::volume::{Chunk, Volume};
@@ -60,7 +60,7 @@ impl Volume {
         let mut intent = self.prepare(target, b"", false)?;
         intent.keep(id, target.clone())?;
         self.commit(intent)?;
-        self.finish_fold()?;
+        self.finish_fold(Attempt::First)?;
 
         // The fold has succeeded, even if the disk is too full for a collection.
         match self.collect() {

@@ -12,7 +12,7 @@ use hedgerow_replication::ChunkId;
 
 use super::demand::disk_bytes;
 use super::duplicates::Hints;
-use super::{Change, changes, misfit, was_cut};
+use super::{Attempt, Change, changes, misfit, was_cut};
 use crate::fs::{File, New, Type};
 use crate::state::{CHUNK, Number};
 use crate::tree::{Editor, Keys, Root};
@@ -231,7 +231,7 @@ impl Volume {
             // A fold to the head itself gives each growing file its size and metadata back.
             let target = self.head().clone();
             self.commit(Record { phase: Phase::Attach, target, ..self.record.clone() })?;
-            self.finish_fold()?;
+            self.finish_fold(Attempt::First)?;
         }
 
         if had_rows { self.collect() } else { Ok(()) }

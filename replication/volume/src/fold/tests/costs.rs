@@ -44,6 +44,22 @@ fn new_data_is_written_once_and_names_cost_nothing() {
 }
 
 #[test]
+fn only_the_changed_pages_of_a_chunk_are_written() {
+    let mut board = Board::new(0, None);
+    board.write("db", "ab");
+    let mut changed = vec![b'b'; CHUNK as usize];
+    (changed[0], changed[3 * 4096]) = (b'x', b'y');
+    let id = ChunkId::of(&changed);
+    board.source.edits.chunks.insert(id, changed);
+    let target =
+        board.edited(&board.head(), |it| it.set_chunk(it.resolve(b"db")?.unwrap(), 1, Some(id)));
+
+    let before = board.disk.counts().written_bytes;
+    board.cost(&target);
+    assert_eq!(board.disk.counts().written_bytes - before, 2 * 4096);
+}
+
+#[test]
 fn the_redo_of_one_fold_is_the_undo_of_the_next() {
     let mut board = Board::new(0, None);
     board.write("db", "abcd");
