@@ -237,6 +237,7 @@ impl Inbox {
         }
 
         let id = self.end.state;
+        let is_long = INBOX_BYTES_MAX - self.remaining_bytes() > LONG_LOG_BYTES;
         let tail = match &mut self.tail {
             Some(tail) => tail,
             none => {
@@ -250,6 +251,7 @@ impl Inbox {
         if self.compresses && tail.end.stored_at == 0 {
             tail.encoder = Some(Encoder::new().map_err(io_err("create", id))?);
         }
+        tail.encoder.iter_mut().for_each(|encoder| encoder.has_short_blocks = is_long);
         tail.append(bytes)?;
         self.end = self.end.after(bytes.len());
 
@@ -396,6 +398,8 @@ fn create_durably(folder: &Path) -> io::Result<()> {
 
 /// An append syncs by itself before more than this is unsynced.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
+/// A usual log is shorter, because a state follows after 32 MiB.
+const LONG_LOG_BYTES: u64 = 80 << 20;
 /// No zeros are written ahead of a sync of this size.
 const BULK_BYTES_MIN: usize = 128 << 10;
 /// The maximum number of zeros that are written at once. One fsync of the service waits for them.

@@ -36,6 +36,8 @@ pub struct Tail {
     base: Root,
     draft: Draft,
     replayed: Replayed,
+    /// The writes to earlier slots were prefetched.
+    prefetched_to: Slot,
 }
 
 /// Reads a chunk of the base.
@@ -75,7 +77,7 @@ impl Tail {
         })?;
 
         draft.close_files()?;
-        Ok(Self { base: base.clone(), draft, replayed })
+        Ok(Self { base: base.clone(), draft, replayed, prefetched_to: Slot::default() })
     }
 
     /// How much of the log was read.
@@ -92,6 +94,30 @@ impl Tail {
         volume: &mut Volume,
         target: &Root,
         chunks: Vec<Chunk>,
+    ) -> Result<Vec<Chunk>> {
+        // The first candidate is mostly the right one.
+        let mut slots = Vec::new();
+        for of_file in chunks.chunk_by(|a, b| a.slot.number == b.slot.number) {
+            let number = self.candidates(target, of_file[0].slot.number)?[0];
+            slots.extend(of_file.iter().map(|chunk| Slot::new(number, chunk.slot.index)));
+        }
+
+        let (mut lacking, mut done) = (Vec::new(), 0);
+        while done < chunks.len() {
+            let Draft { patches, segments, .. } = &mut self.draft;
+            let count = segments.prefetch(patches, slots[done..].iter().copied().map(Ok))?.len();
+            lacking.extend(self.stage_found(volume, target, &chunks[done..done + count])?);
+            done += count;
+        }
+        Ok(lacking)
+    }
+
+    /// As [`Tail::stage_for`], after a prefetch.
+    fn stage_found(
+        &mut self,
+        volume: &mut Volume,
+        target: &Root,
+        chunks: &[Chunk],
     ) -> Result<Vec<Chunk>> {
         let mut lacking = Vec::new();
         let files = chunks.chunk_by(|a, b| a.slot.number == b.slot.number);
@@ -251,10 +277,24 @@ impl Tail {
                 *from = Slot::new(slot.number + 1, 0);
                 continue;
             };
+            if slot >= self.prefetched_to {
+                self.prefetch_from(slot)?;
+            }
             batch.push((slot, self.content(read, slot, node.chunk_len(slot.index))?));
             *from = Slot::new(slot.number, slot.index + 1);
         }
         Ok(batch)
+    }
+
+    /// Prefetches the writes to the changed chunks from `first` on.
+    fn prefetch_from(&mut self, first: Slot) -> Result<()> {
+        let Draft { patches, segments, .. } = &mut self.draft;
+        let after = |slot: &Slot| Slot::new(slot.number, slot.index + 1);
+        let slots = std::iter::successors(Some(Ok(first)), |slot: &Result<Slot>| {
+            patches.next_slot(after(slot.as_ref().ok()?)).transpose()
+        });
+        self.prefetched_to = after(segments.prefetch(patches, slots)?.last().unwrap_or(&first));
+        Ok(())
     }
 
     /// The first `len` bytes of a chunk. The base is read only if some of its bytes are left.

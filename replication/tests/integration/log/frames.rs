@@ -83,6 +83,29 @@ fn records_take_less_space_and_are_read_at_any_position() {
 }
 
 #[test]
+fn a_page_that_is_written_again_costs_only_its_difference_also_after_a_restart() {
+    let (mut log, mut pages) = (Received::new(), random_bytes(1, 100 * 4096));
+    let mut file_bytes = 0;
+    for round in 0..8 {
+        if round == 6 {
+            log.reopen();
+        }
+        for page in pages.chunks_mut(4096) {
+            page[round] ^= 1;
+            file_bytes = log.append(page);
+        }
+    }
+    // A block begins at the start, after 2 MiB, and after the restart.
+    assert!(file_bytes < 7 * pages.len() / 2, "{file_bytes}");
+
+    let end = log.inbox.sync().unwrap();
+    let mut bytes = vec![0; log.records.len()];
+    let mut reader = Reader::new(Arc::new(OsVfs::at(log.scratch.join(""))));
+    reader.read(Position { offset: 0, ..end }, &mut bytes).unwrap();
+    assert!(bytes == log.records && log.replay().end == end);
+}
+
+#[test]
 fn an_earlier_release_finds_a_format_that_it_refuses() {
     let mut log = Received::new();
     log.append(b"a");
@@ -134,9 +157,7 @@ fn a_flipped_bit_in_the_last_record_is_damage_also_if_that_has_zeros() {
         flipped[offset] ^= 1;
         fs::write(log.path(), flipped).unwrap();
         let replayed = log.replay();
-        // A few bits of a zstd frame have no meaning.
-        let is_harmless = replayed.end == log.inbox.end();
-        assert!(is_harmless || (replayed.end == intact && replayed.is_end_damaged), "at {offset}");
+        assert!(replayed.end == intact && replayed.is_end_damaged, "at {offset}");
     }
 }
 
@@ -175,7 +196,7 @@ fn a_record_that_was_damaged_before_its_compression_is_reported_and_can_be_sent_
     // One frame, as the documentation describes it.
     let (prefix, content) = (framed(start(1), &[1, 2]), zstd::bulk::compress(&damaged, 1).unwrap());
     let lengths = [damaged.len(), content.len()].map(|it| (it as u16).to_le_bytes()).concat();
-    let header = [&[0xf2][..], &[0; 8], &lengths].concat();
+    let header = [&[0xf3][..], &[0; 8], &lengths, &blake3::hash(&content).as_bytes()[..4]].concat();
     let place = [1, 1, prefix.len() as u64].map(u64::to_le_bytes).concat();
     let sum = blake3::hash(&[&header[..], &place].concat()).as_bytes()[..8].to_vec();
     fs::write(log.path(), [prefix, header, sum, content, vec![0; 4096]].concat()).unwrap();
