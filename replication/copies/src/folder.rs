@@ -6,7 +6,7 @@
 //!
 //! The marker also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
 //! After a power cut, its folder may be older than the acknowledged writes. Then the newest state in the store is used,
-//! also if the service no longer commits ([`last_run`]).
+//! also if the service no longer commits ([`run_note`]).
 //!
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
 //! start while that disk is missing ([`identity`]). A link that the service has made is not followed ([`links`]).
@@ -16,10 +16,10 @@
 mod diagnosis;
 pub(crate) mod identity;
 pub mod last_images;
-pub(crate) mod last_run;
 pub mod legacy;
 pub mod links;
 mod notes;
+pub(crate) mod run_note;
 
 use std::path::{Path, PathBuf};
 

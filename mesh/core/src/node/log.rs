@@ -41,7 +41,8 @@ impl Node {
         })
     }
 
-    /// How an instance resumes if its last run had `commit = "standby"`. None: it has lost its commits.
+    /// How an instance resumes if its last run had `commit = "standby"`. None: it has lost its commits, or is not
+    /// assigned to this board.
     #[doc(hidden)]
     pub fn resume_from_commits(&self, instance: &Instance) -> Option<Begin> {
         self.failover.assignment(instance)?.resume_from_commits(&self.holdings)

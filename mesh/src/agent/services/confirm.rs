@@ -37,7 +37,7 @@ struct Subject<'a> {
     client: &'a Client,
     instance: Instance,
     epoch: Epoch,
-    /// False if a start after a power cut uses the newest state in place of the folder.
+    /// False if a start after a power cut may use the newest state in place of the folder.
     survives_reboot: bool,
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hedgerow_copies::folder::legacy::is_in_image;
 use hedgerow_copies::folder::links;
+use hedgerow_copies::worker::undo::NextVersion;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Services;
 use super::local_paths::Proofs;
-use super::states::survives_reboot;
+use super::states::keeps_memory;
 use crate::agent::Client;
 use crate::board::home::{COPIES, Home, SERVICES};
 
@@ -32,10 +33,9 @@ impl Services {
         let stopped =
             node.ordered(instance).filter(|_| is_last || row.is_some_and(|row| row.retiring));
         let Some((spec, epoch)) = stopped else { return };
-        if let Some(queue) = self.copies.store_for(instance).ok().filter(|_| survives_reboot(spec))
-        {
-            let after_commits = node.resume_from_commits(instance);
-            queue.put(move |it| it.adopt_after_reboot(epoch, after_commits));
+        if let Some(queue) = self.copies.store_for(instance).ok().filter(|_| !keeps_memory(spec)) {
+            let next = NextVersion::of(node, instance, spec);
+            queue.put(move |it| it.adopt_after_reboot(epoch, next));
         }
     }
 }

@@ -206,9 +206,13 @@ async fn put_into(reader: StateReader, into: PathBuf) -> Result<Option<String>> 
     Ok(doubt)
 }
 
-/// Whether a start after a reboot uses the state folder unchanged.
+/// Whether a start after a reboot uses the state folder unchanged, however the last run has ended.
 pub(super) fn survives_reboot(spec: &ServiceSpec) -> bool {
-    spec.replicate.commit == Commit::Async && !spec.containers().is_some_and(|all| all.memory)
+    spec.replicate.commit == Commit::Async && !keeps_memory(spec)
+}
+
+pub(super) fn keeps_memory(spec: &ServiceSpec) -> bool {
+    spec.containers().is_some_and(|all| all.memory)
 }
 
 pub(super) fn row_of<'a>(node: &'a Node, instance: &Instance) -> Option<&'a Row> {

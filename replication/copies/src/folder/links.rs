@@ -122,6 +122,11 @@ pub fn may_run(service: &Path) -> bool {
     is_served(service) || started_in(service).is_some() && End::read(service).is_none()
 }
 
+/// The time that identifies the end of the last run. None while the service may run.
+pub(crate) fn ended_at(service: &Path) -> Option<(i64, u32)> {
+    End::read(service).filter(|_| !is_served(service)).map(|(_, mark)| mark.modified)
+}
+
 /// Removes the mount that a killed file server has left. No process of the service may be left.
 pub(super) fn unmount(service: &Path) {
     if let Some(Err(error)) = started_in(service).map(|it| hedgerow_files::unmount_dead(&it)) {

@@ -2,8 +2,8 @@
 
 use super::undo::version;
 use super::*;
-use crate::folder::EpochMarker;
-use crate::folder::last_run::LAST_RUN;
+use crate::folder::run_note::RUN_NOTE;
+use crate::folder::{EpochMarker, links};
 use crate::queue::{Queue, StoreWorkers};
 use crate::worker::undo::{self, NextVersion};
 
@@ -21,6 +21,7 @@ impl Board {
         let board = Self { queue, _workers: workers, home };
         fs::create_dir_all(board.home.service()).unwrap();
         board.start(3, FRESH, NextVersion { commits, ..version(1) }).await;
+        links::starts(&board.home.service(), Some("state")).unwrap();
         board.write("stored");
         captured(&board.queue, &board.home.service(), id(3, 1)).await.unwrap();
         board.write("folder");
@@ -72,6 +73,11 @@ async fn a_restart_after_a_reboot_follows_the_setting_of_the_last_run() {
 async fn an_unsynced_folder_does_not_replace_lost_commits() {
     let board = Board::after_run(true).await;
     board.reboot();
+    on(&board.queue, |worker| {
+        worker.storage.record_writer(None);
+        undo::adopt(worker, (version(2).digest, Epoch(3)), false).unwrap();
+    })
+    .await;
     assert_eq!(board.start(3, RESUME, version(2)).await, Begun::Lost);
 }
 
@@ -95,7 +101,7 @@ async fn a_recovery_sets_an_unsynced_folder_aside_and_keeps_an_undo_state() {
 async fn a_run_of_an_earlier_release_is_continued_only_by_the_same_version() {
     for (number, expected) in [(1, "folder"), (2, "stored")] {
         let board = Board::after_run(false).await;
-        fs::remove_file(board.home.service().join(LAST_RUN)).unwrap();
+        fs::remove_file(board.home.service().join(RUN_NOTE)).unwrap();
         board.reboot();
         board.start(5, Begin::From(id(3, 1)), version(number)).await;
         assert_eq!(board.read(), expected);
@@ -105,10 +111,27 @@ async fn a_run_of_an_earlier_release_is_continued_only_by_the_same_version() {
 #[tokio::test]
 async fn a_stopped_service_returns_to_its_commits_once_and_then_keeps_its_edits() {
     let board = Board::after_run(true).await;
+    links::ended(&board.home.service());
+    let next = NextVersion { after_commits: Some(from_commits()), ..version(2) };
     for expected in ["stored", "edited"] {
         board.reboot();
-        on(&board.queue, |it| it.adopt_after_reboot(Epoch(3), Some(from_commits()))).await;
+        on(&board.queue, move |it| it.adopt_after_reboot(Epoch(3), next)).await;
         assert_eq!(board.read(), expected);
         board.write("edited");
+    }
+}
+
+#[tokio::test]
+async fn the_sync_after_a_stop_counts_only_until_any_release_starts_the_service_again() {
+    for (has_run_again, expected) in [(false, "folder"), (true, "stored")] {
+        let board = Board::after_run(true).await;
+        links::ended(&board.home.service());
+        on(&board.queue, |it| it.sync_ended_run()).await.unwrap();
+        if has_run_again {
+            links::starts(&board.home.service(), Some("state")).unwrap();
+        }
+        board.reboot();
+        board.start(3, from_commits(), NextVersion { commits: true, ..version(1) }).await;
+        assert_eq!(board.read(), expected);
     }
 }

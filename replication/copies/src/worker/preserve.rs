@@ -32,8 +32,8 @@ use crate::damage::Replay;
 use crate::disk::{LOST_AND_FOUND, RESERVE_BYTES, lacks_space};
 use crate::error::{FolderError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder, forget_disk, has_files, is_empty};
-use crate::folder::last_run::LAST_RUN;
 use crate::folder::legacy::is_own_link;
+use crate::folder::run_note::RUN_NOTE;
 use crate::folder::{EpochMarker, MARK, forget};
 use crate::in_place::place::copy::Selection;
 use crate::legacy;
@@ -299,7 +299,7 @@ impl StoreWorker {
 
         // While the marker exists, a listing waits until the data has reached its final path.
         self.images.empty_image();
-        let other_files = [MARK, LAST_RUN, Superseded::Unpassed.file(), Superseded::Edited.file()];
+        let other_files = [MARK, RUN_NOTE, Superseded::Unpassed.file(), Superseded::Edited.file()];
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain(other_files) {
             forget(&service, file)?;
         }
@@ -734,7 +734,8 @@ pub(super) fn why_removed(worker: &StoreWorker, mark: &EpochMarker, about: &str)
     if is_unpassed(&worker.site.service, mark.epoch) {
         return Superseded::Unpassed.why();
     }
-    Why::removed_folder(mark, worker.last_run(mark).map(|run| run.is_unsynced), about)
+    let is_unsynced = worker.run_note(mark).map(|note| note.is_unsynced(&worker.site.service));
+    Why::removed_folder(mark, is_unsynced, about)
 }
 
 fn why_last_copy() -> Why {

@@ -25,7 +25,7 @@ use crate::aside::walk;
 use crate::board::Board;
 use crate::disk::lacks_space;
 use crate::error::{CaptureFailure, FolderError, NotUndoable, StorageError};
-use crate::folder::last_run::LastRun;
+use crate::folder::run_note::RunNote;
 use crate::folder::{self, EpochMarker};
 use crate::kept::undo_list::{UndoState, days_of};
 use crate::layout::STATES;
@@ -127,6 +127,7 @@ pub fn begin(
         }
     }
 
+    // A stored state may take the place of the folder below. It has what the same version wrote.
     let continues = next.continues || worker.continues_folder;
     let Some(begin) = worker.follow_last_run(begin, next)? else { return Ok(Begun::Lost) };
     let begun = start::begin(worker, service, state, epoch, begin)?;
@@ -156,27 +157,30 @@ pub fn begin(
         worker.storage.expire_undo_states(0, 0, None)?;
     }
 
-    LastRun { version: next.digest, is_unsynced: next.commits }.record(service)?;
+    // A rollback must start on a full disk. Then `adopt` tries again.
+    let _ = RunNote::record(service, next.digest, next.commits);
     worker.storage.record_writer(Some((next.digest, epoch)));
     trial::before_start(service, epoch, next.stored.is_some())?;
     trial::tell_guard(&worker.site, next.stored.is_some())?;
     Ok(begun)
 }
 
-/// Records the version of an instance that an earlier release has started here.
-pub fn adopt(worker: &mut StoreWorker, (version, epoch): (Digest16, Epoch), commits: bool) {
+/// Records the version of an instance that an earlier release has started here, or whose records did not fit.
+/// `version` is the one in the order.
+pub fn adopt(
+    worker: &mut StoreWorker,
+    (version, epoch): (Digest16, Epoch),
+    commits: bool,
+) -> Result<(), FolderError> {
     let service = worker.site.service.clone();
     let mark = EpochMarker::read(&service).ok().flatten();
-    let Some(mark) = mark.filter(|mark| mark.epoch == epoch) else { return };
+    let Some(mark) = mark.filter(|mark| mark.epoch == epoch) else { return Ok(()) };
 
-    if worker.storage.catalog.writer().is_none_or(|(_, written_in)| written_in != epoch) {
-        worker.storage.record_writer(Some((version, epoch)));
-    }
-    let is_writer = worker.storage.catalog.writer() == Some((version, epoch));
-    if is_writer && worker.last_run(&mark).is_none() {
-        // The next call tries again.
-        let _ = LastRun { version, is_unsynced: commits }.record(&service);
-    }
+    let writer = worker.storage.catalog.writer().filter(|(_, written_in)| *written_in == epoch);
+    let last_version =
+        writer.map(|it| it.0).or_else(|| Some(worker.run_note(&mark)?.version)).unwrap_or(version);
+    worker.storage.record_writer(Some((last_version, epoch)));
+    if last_version == version { RunNote::record(&service, version, commits) } else { Ok(()) }
 }
 
 /// Stores the present data as an undo state, and lists it. `writer` is the version that has written it, with its epoch.

@@ -1,6 +1,7 @@
-//! Decides by the [last run](LastRun) whether a state folder survives a reboot.
+//! Decides by the [last run](RunNote) whether a state folder survives a reboot.
 //!
-//! The node decides that by the present version. The two differ if `commit = "standby"` was set or removed in between.
+//! The node decides that by the present version. The two differ if `commit = "standby"` was set or removed in between, or
+//! if the folder was synced after a stop.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -9,24 +10,24 @@ use hedgerow_core::interface::io::Begin;
 use hedgerow_sys::beneath::Folder;
 
 use crate::error::{FolderError, failed};
-use crate::folder::identity::StateFolder;
-use crate::folder::last_run::LastRun;
+use crate::folder::identity::{FolderMatch, StateFolder};
+use crate::folder::run_note::RunNote;
 use crate::folder::{EpochMarker, links};
 use crate::worker::undo::NextVersion;
 use crate::worker::{StoreWorker, start};
 
 impl StoreWorker {
     /// The note of the run that has left `mark`. None: a release before 0.5.0 has started that run.
-    pub(super) fn last_run(&self, mark: &EpochMarker) -> Option<LastRun> {
+    pub(super) fn run_note(&self, mark: &EpochMarker) -> Option<RunNote> {
         let writer = self.storage.catalog.writer().filter(|(_, epoch)| *epoch == mark.epoch);
-        LastRun::read(&self.site.service)
-            .filter(|run| writer.is_none_or(|(version, _)| version == run.version))
+        RunNote::read(&self.site.service)
+            .filter(|note| writer.is_none_or(|(version, _)| version == note.version))
     }
 
     /// Whether the folder of `mark` may lack acknowledged writes after a reboot. None: that is unknown.
     fn is_unsynced(&self, mark: &EpochMarker, next: NextVersion) -> Option<bool> {
         let is_same_version = self.storage.catalog.writer() == Some((next.digest, mark.epoch));
-        let noted = self.last_run(mark).map(|run| run.is_unsynced);
+        let noted = self.run_note(mark).map(|note| note.is_unsynced(&self.site.service));
         noted.or(is_same_version.then_some(next.commits))
     }
 
@@ -57,36 +58,43 @@ impl StoreWorker {
     pub fn sync_ended_run(&self) -> Result<(), FolderError> {
         let service = &self.site.service;
         let mark = EpochMarker::read(service)?.filter(|mark| !mark.lost_power());
-        let Some(mark) = mark.filter(|_| !links::may_run(service)) else { return Ok(()) };
-        let Some(run) = self.last_run(&mark).filter(|run| run.is_unsynced) else { return Ok(()) };
+        let Some((mark, end)) = mark.zip(links::ended_at(service)) else { return Ok(()) };
 
-        self.sync_folder(&mark)?;
-        LastRun { is_unsynced: false, ..run }.record(service)
+        if let Some(note) = self.run_note(&mark).filter(|note| note.is_unsynced(service))
+            && self.sync_folder(&mark)?
+        {
+            RunNote { synced_after: Some(end), ..note }.write(service)?;
+        }
+        Ok(())
     }
 
-    fn sync_folder(&self, mark: &EpochMarker) -> Result<(), FolderError> {
-        // A start reports a folder that is missing.
-        let Ok(found) = StateFolder::find(&self.site.service, &mark.state) else { return Ok(()) };
-        let Ok(folder) = Folder::open(found.path()).and_then(|it| it.open_itself()) else {
-            return Ok(());
+    /// Returns false if the folder is missing. A start reports that.
+    fn sync_folder(&self, mark: &EpochMarker) -> Result<bool, FolderError> {
+        let found = StateFolder::find(&self.site.service, &mark.state).ok();
+        let Some(found) = found.filter(|it| it.identify() == FolderMatch::Same) else {
+            return Ok(false);
         };
-        rustix::fs::syncfs(folder).map_err(|error| failed(found.path())(error.into()))
+        let folder = Folder::open(found.path()).and_then(|folder| folder.open_itself());
+        let Ok(folder) = folder else { return Ok(false) };
+        rustix::fs::syncfs(folder).map_err(|error| failed(found.path())(error.into()))?;
+        Ok(true)
     }
 
-    /// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
-    /// `after_commits` is as in a [`NextVersion`].
-    pub fn adopt_after_reboot(&mut self, epoch: Epoch, after_commits: Option<Begin>) {
+    /// Prepares the folder of a stopped service after a reboot, as a start of `next` would. Then the folder can be
+    /// captured. If that start returns to the last commit of its own version, the state with that commit serves instead.
+    pub fn adopt_after_reboot(&mut self, epoch: Epoch, next: NextVersion) {
         let service = self.site.service.clone();
         let mark = EpochMarker::read(&service).ok().flatten();
         if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
-            let is_unsynced = self.last_run(&mark).is_some_and(|run| run.is_unsynced);
-            let plain = Some(Begin::GoOn { after_power_cut: None });
+            let begin = match self.is_unsynced(&mark, next) {
+                Some(true) | None if next.commits => None,
+                Some(true) => next.after_commits,
+                Some(false) | None => Some(Begin::GoOn { after_power_cut: None }),
+            };
             // The capture reports a folder that is missing, or that is still of an earlier boot.
-            if let Some(begin) = if is_unsynced { after_commits } else { plain } {
-                let _ = start::begin(self, &service, &mark.state, epoch, begin);
-            }
+            let _ = begin.map(|begin| start::begin(self, &service, &mark.state, epoch, begin));
         }
-        // The next start tries that again.
+        // The confirmation of the stop reports a failure.
         let _ = self.sync_ended_run();
     }
 }

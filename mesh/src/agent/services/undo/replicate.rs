@@ -145,15 +145,12 @@ impl Client {
         let own = queue.run(move |worker| {
             worker.storage.catalog.history = history;
             worker.storage.has_log = has_log;
-            if let Some(writer) = here {
-                adopt(worker, writer, commits);
-            }
-            worker
-                .storage
-                .expire_undo_states(elapsed.as_secs(), days, Some(base))
-                .map(|()| worker.storage.catalog.undo_list())
+            let adopted = here.map_or(Ok(()), |writer| adopt(worker, writer, commits));
+            let expired = worker.storage.expire_undo_states(elapsed.as_secs(), days, Some(base));
+            expired.map_err(failed)?;
+            adopted.map(|()| worker.storage.catalog.undo_list()).map_err(failed)
         });
-        let own = own.await.map_err(failed)?.map_err(failed)?;
+        let own = own.await.map_err(failed)??;
         let Some((board, board_name)) = peer else { return Ok(()) };
         let name = instance.to_string();
         let listing = self.ask_for_undo(board, &name, Question::default()).await;

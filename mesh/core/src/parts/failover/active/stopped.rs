@@ -115,7 +115,7 @@ impl Failover {
         let Some(it) = self.assignments.get_mut(instance).filter(|it| it.row.retiring) else {
             return;
         };
-        // After a reboot, these services continue from their newest state, and their folder is not captured.
+        // After a reboot, these services may continue from their newest state. Their folder is not captured then.
         let needs_no_capture = ctx.specs.get(&it.row.spec).is_some_and(|spec| {
             let keeps_memory = spec.containers().is_some_and(|all| all.memory);
             let uses_state = keeps_memory || spec.replicate.commit == Commit::Standby;
