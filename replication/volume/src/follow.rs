@@ -13,6 +13,7 @@ mod tainted;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,8 +37,10 @@ pub struct Tail {
     base: Root,
     draft: Draft,
     replayed: Replayed,
-    /// The writes to earlier slots were prefetched.
-    prefetched_to: Slot,
+    /// The writes to these slots were prefetched.
+    prefetched: Range<Slot>,
+    /// How many chunks were put together in vain for another file than the most likely one.
+    wrong_guesses: u32,
 }
 
 /// Reads a chunk of the base.
@@ -77,7 +80,13 @@ impl Tail {
         })?;
 
         draft.close_files()?;
-        Ok(Self { base: base.clone(), draft, replayed, prefetched_to: Slot::default() })
+        Ok(Self {
+            base: base.clone(),
+            draft,
+            replayed,
+            prefetched: Range::default(),
+            wrong_guesses: 0,
+        })
     }
 
     /// How much of the log was read.
@@ -104,8 +113,7 @@ impl Tail {
 
         let (mut lacking, mut done) = (Vec::new(), 0);
         while done < chunks.len() {
-            let Draft { patches, segments, .. } = &mut self.draft;
-            let count = segments.prefetch(patches, slots[done..].iter().copied().map(Ok))?.len();
+            let count = self.prefetch(&slots[done..])?;
             lacking.extend(self.stage_found(volume, target, &chunks[done..done + count])?);
             done += count;
         }
@@ -128,7 +136,7 @@ impl Tail {
             let mut reader = volume.reader();
             let mut found = Vec::new();
             for chunk in batch {
-                match numbers.iter().find_map(|number| self.find(&mut reader, *number, chunk)) {
+                match self.find(&mut reader, &numbers, chunk) {
                     Some(bytes) => found.push((chunk.slot, bytes)),
                     None => lacking.push(*chunk),
                 }
@@ -234,16 +242,26 @@ impl Tail {
         Ok(all)
     }
 
-    /// The bytes of `chunk`, if the file `number` has them at the same offset. After an error, the peer sends them.
-    fn find(&mut self, reader: &mut Reader<'_>, number: Number, chunk: &Chunk) -> Option<Vec<u8>> {
-        let slot = Slot::new(number, chunk.slot.index);
-        let is_patched = self.draft.patches.of(slot).next().is_some();
-        if !is_patched && self.draft.state.chunk(number, slot.index).ok()? != Some(chunk.id) {
-            return None;
-        }
+    /// The bytes of `chunk`, if one of these files has them at the same offset. After an error, the peer sends them.
+    fn find(
+        &mut self,
+        reader: &mut Reader<'_>,
+        numbers: &[Number],
+        chunk: &Chunk,
+    ) -> Option<Vec<u8>> {
+        let tries = if self.wrong_guesses < WRONG_GUESSES_MAX { numbers.len() } else { 1 };
+        numbers[..tries].iter().find_map(|&number| {
+            let slot = Slot::new(number, chunk.slot.index);
+            let is_patched = self.draft.patches.of(slot).next().is_some();
+            if !is_patched && self.draft.state.chunk(number, slot.index).ok()? != Some(chunk.id) {
+                return None;
+            }
 
-        let bytes = self.content(&mut |base, at| reader.read(base, at), slot, chunk.len).ok()?;
-        (ChunkId::of(&bytes) == chunk.id).then_some(bytes)
+            let bytes = self.content(&mut |base, at| reader.read(base, at), slot, chunk.len).ok();
+            let bytes = bytes.filter(|bytes| ChunkId::of(bytes) == chunk.id);
+            self.wrong_guesses += u32::from(bytes.is_none() && number != numbers[0]);
+            bytes
+        })
     }
 
     /// Lets long appends go straight into their files. For short ones, the commit would cost more than it saves.
@@ -277,24 +295,30 @@ impl Tail {
                 *from = Slot::new(slot.number + 1, 0);
                 continue;
             };
-            if slot >= self.prefetched_to {
-                self.prefetch_from(slot)?;
-            }
+            self.prefetch(&[slot])?;
             batch.push((slot, self.content(read, slot, node.chunk_len(slot.index))?));
             *from = Slot::new(slot.number, slot.index + 1);
         }
         Ok(batch)
     }
 
-    /// Prefetches the writes to the changed chunks from `first` on.
-    fn prefetch_from(&mut self, first: Slot) -> Result<()> {
+    /// Prefetches the writes to the first of these slots, and returns how many slots that covers: at least one. If memory
+    /// is left, the changed chunks after the last slot follow, because the next call mostly needs those.
+    fn prefetch(&mut self, wanted: &[Slot]) -> Result<usize> {
+        let covered = wanted.iter().take_while(|slot| self.prefetched.contains(slot)).count();
+        let Some(&last) = wanted.last().filter(|_| covered == 0) else { return Ok(covered) };
+
         let Draft { patches, segments, .. } = &mut self.draft;
         let after = |slot: &Slot| Slot::new(slot.number, slot.index + 1);
-        let slots = std::iter::successors(Some(Ok(first)), |slot: &Result<Slot>| {
+        let from_last = std::iter::successors(Some(Ok(last)), |slot: &Result<Slot>| {
             patches.next_slot(after(slot.as_ref().ok()?)).transpose()
         });
-        self.prefetched_to = after(segments.prefetch(patches, slots)?.last().unwrap_or(&first));
-        Ok(())
+        let slots = wanted.iter().copied().map(Ok).chain(from_last.skip(1));
+        let taken = segments.prefetch(patches, slots)?;
+
+        let end = taken[wanted.len().min(taken.len())..].last().map_or(last, after);
+        self.prefetched = last..end;
+        Ok(wanted.len().min(taken.len()))
     }
 
     /// The first `len` bytes of a chunk. The base is read only if some of its bytes are left.
@@ -333,3 +357,5 @@ const BATCH_CHUNKS: usize = if cfg!(test) { 3 } else { 64 };
 const LONG_APPEND_BYTES: u64 = if cfg!(test) { CHUNK } else { 1 << 20 };
 /// Appends to further files are written twice.
 const GROWING_MAX: usize = 4096;
+/// The writes to other files are not prefetched, so each guess may decompress the whole log.
+const WRONG_GUESSES_MAX: u32 = 64;

@@ -102,7 +102,7 @@ fn checksum(bytes: &[u8]) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// A usual log of 32 MiB is decompressed at most five times.
+/// Each prefetch of scattered writes decompresses the whole log, which usually has up to 32 MiB.
 const PREFETCH_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
 /// The memory of a prefetched write in the map and in the allocator.
 const WRITE_OVERHEAD_BYTES: usize = 96;
