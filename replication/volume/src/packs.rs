@@ -78,6 +78,12 @@ impl Packs {
         Ok(self.places.get(&id.0)?.is_some())
     }
 
+    /// The space that a chunk takes, or 0 if it is not here.
+    pub(crate) fn stored_bytes(&self, id: &ChunkId) -> Result<u64> {
+        let Some(place) = self.places.get(&id.0)? else { return Ok(0) };
+        Ok((decode(&place)?[2] & !COMPRESSED).into())
+    }
+
     pub(crate) fn put(&mut self, id: &ChunkId, bytes: &[u8]) -> Result<()> {
         if self.get(id)?.is_some() {
             return Ok(());

@@ -70,7 +70,9 @@ impl Volume {
                     {
                         self.release(number)?
                     }
-                    (_, Difference::Chunk { old: Some(_), .. }) => self.garbage_bytes += CHUNK,
+                    (_, Difference::Chunk { old: Some(id), .. }) => {
+                        self.garbage_bytes += self.packs.stored_bytes(&id)?
+                    }
                     _ => {}
                 }
             }
@@ -107,7 +109,9 @@ impl Volume {
     pub fn collect_if_due(&mut self) -> Result<()> {
         let packed = self.packs.file_bytes();
         let spare = self.fs.free_bytes()?.saturating_sub(2 * STAGE_RESERVE_BYTES);
-        let tolerated = packed.max(GARBAGE_BYTES).min(spare) / 4;
+        // A collection copies the undo and drops the last redo, so it is rare on a disk with much space.
+        let tolerated =
+            (packed.max(GARBAGE_BYTES).min(spare) / 4).max(GARBAGE_BYTES.min(spare / 32));
         if packed < 2 * self.collected_bytes + GARBAGE_BYTES
             && self.garbage_bytes.min(packed) <= tolerated
         {
