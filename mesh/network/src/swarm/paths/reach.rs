@@ -150,8 +150,10 @@ impl Reach {
             let is_open = |port: &&Port| host.open.iter().any(|it| it.number() == port.number());
             outside.extend(ports.iter().filter(is_open).map(|port| port.at(*ip)));
         }
-        let reachability = match (outside.is_empty(), self.hosts.values().any(|it| it.failures > 0))
-        {
+        // All members in other networks may fail before a check has ended. Behind a NAT, the board is then cut off.
+        let is_cut_off = |ip: &IpAddr| observed_addresses.is_empty() && !plan.is_own(*ip);
+        let is_closed = self.hosts.iter().any(|(ip, host)| host.failures > 0 || is_cut_off(ip));
+        let reachability = match (outside.is_empty(), is_closed) {
             _ if plan.settings.is_hub => Reachability::Public,
             (false, _) => Reachability::Public,
             (true, true) => Reachability::Private,
@@ -182,5 +184,26 @@ fn nat_of(plan: &Plan, observed_addresses: &[ObservedAddress]) -> Nat {
         [_] => Nat::Unknown,
         [first, ..] if mapped.iter().all(|at| *at == first) => Nat::OnePort,
         _ => Nat::Symmetric,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::PublicKey;
+
+    use super::*;
+
+    #[test]
+    fn an_unchecked_board_behind_a_nat_is_private_when_no_member_is_left_to_check_it() {
+        let (own, nat) = (IpAddr::from([198, 18, 1, 2]), IpAddr::from([203, 0, 113, 2]));
+        let plan = Plan { networks: vec![(own, 24)], ..Plan::default() };
+        let reachability = |ip, observed: &[ObservedAddress]| {
+            let reach = Reach { hosts: [(ip, Host::default())].into(), ..Reach::default() };
+            reach.seen(&plan, observed).reachability
+        };
+        let by_member = (PublicKey([1; 32]), (nat, Port::Quic(4711)));
+        assert_eq!(reachability(nat, &[by_member]), Reachability::Unknown);
+        assert_eq!(reachability(nat, &[]), Reachability::Private);
+        assert_eq!(reachability(own, &[]), Reachability::Unknown);
     }
 }
