@@ -23,8 +23,6 @@ from testbed import BOARDS, PYTHON, Failure, Testbed, of_process, testbed, until
 
 # Enough for a copy of 10 GB on a slow disk.
 PATIENCE_S = 1800
-# The write log makes a state of its changes within a minute.
-NEXT_STATE_S = 62
 # A larger file gets only one takeover by default. A second one needs a whole copy on the third board.
 REPEATED_MB_MAX = 2000
 
@@ -57,6 +55,13 @@ def start(boards: Testbed, engine: str) -> None:
     boards.protected(engine, engine)
 
 
+def plain_service(boards: Testbed, stack: contextlib.ExitStack) -> None:
+    """Runs the load under the name `plain`, in a plain folder."""
+    (boards.place / "plain/state").mkdir(parents=True)
+    command = ["setpriv", "--pdeathsig", "KILL", PYTHON, log_load.__file__, "plain"]
+    stack.callback(stack.enter_context(subprocess.Popen(command, cwd=boards.place / "plain")).kill)
+
+
 def settle(boards: Testbed, engine: str, quiet_s: float = 2) -> None:
     """Waits until the boards have done the work that the last job has left."""
 
@@ -85,24 +90,30 @@ def files(plan: Plan) -> Iterator[str]:
         boards.form()
         for engine in plan.engines():
             start(boards, engine)
-        (boards.place / "plain/state").mkdir(parents=True)
-        command = ["setpriv", "--pdeathsig", "KILL", PYTHON, log_load.__file__, "plain"]
-        stack.callback(stack.enter_context(subprocess.Popen(command, cwd=boards.place / "plain")).kill)
+        plain_service(boards, stack)
 
-        def rate(job: str, amount: int, peer: str) -> float:
+        def rate(job: str, amount: int, preparation: tuple[str | int, ...], peer: str) -> float:
             do(peer, "clear")
+            do(peer, *preparation)
             subprocess.run(["sync", "--file-system", boards.place], check=True)
             settle(boards, plan.engine if peer == "plain" else peer)
+            if job == "cold_reads":
+                # Below the mount of the service, the file has a second cache.
+                for path in boards.place.glob("*/services/*/state/work/file"):
+                    log_load.evict(str(path))
             result = do(peer, job, amount)
             if peer == "log" and (seen := boards.instance(peer)).get("fsync") != "protected":
                 raise Failure(f"the service did not stay protected during {job}: {seen}")
             return result
 
-        for what, unit, job, amount in (
-            (f"{size_mib} MiB and an fsync", "MB/s", "bulk", size_mib),
-            (f"{count} files of 4 KiB", "files/s", "small_files", count),
-        ):
-            rates = interleaved(what, [*plan.engines(), "plain"], plan.rounds or 5, partial(rate, job, amount))
+        jobs: list[tuple[str, str, str, int, tuple[str | int, ...]]] = [
+            ("cached files are opened and read", "files/s", "cached_reads", 5 * count, ("small_files", log_load.CACHED_FILES)),
+            ("cold random reads of 4 KiB", "reads/s", "cold_reads", count // 10, ("fill", size_mib // 4)),
+            (f"{size_mib} MiB and an fsync", "MB/s", "bulk", size_mib, ("nothing",)),
+            (f"{count} files of 4 KiB", "files/s", "small_files", count, ("nothing",)),
+        ]
+        for what, unit, job, amount, preparation in jobs:
+            rates = interleaved(what, [*plan.engines(), "plain"], plan.rounds or 5, partial(rate, job, amount, preparation))
             for engine in plan.engines():
                 own, plain = rates[engine], rates["plain"]
                 yield f"{what}: {engine} {own:.0f} {unit}, {own / plain:.2f} × the plain folder ({plain:.0f} {unit})"
@@ -181,8 +192,8 @@ def wear_of(plan: Plan, engine: str) -> dict[str, list[float]]:
         seen = boards.protected(engine, engine)
 
         def counters() -> list[int]:
-            # That state is a part of the cost.
-            time.sleep(NEXT_STATE_S if engine == "log" and not plan.is_quick else 0)
+            # The next state is a part of the cost.
+            boards.order("b1", "checkpoint", engine)
             settle(boards, engine)
             return [disk_bytes(boards.place / seen["active"]), disk_bytes(boards.place / seen["standby"]), link_bytes()]
 

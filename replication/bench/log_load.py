@@ -3,20 +3,23 @@
     log_load.py SOCKET
 
 A client sends the name of a job and its arguments as a line of JSON, and gets a number when the job is done.
-All data is random, so that neither compression nor equal chunks help.
+Apart from `record` and `save`, all data is random, so that neither compression nor equal chunks help.
 """
 
+import functools
 import hashlib
 import json
 import os
 import random
 import shutil
 import socket
+import sqlite3
 import sys
 import time
 from collections.abc import Callable
 
 MB, PAGE = 1_000_000, 4096
+CACHED_FILES = 500
 
 
 def sync(path: str) -> None:
@@ -63,6 +66,72 @@ def small_files(count: int) -> float:
         os.close(descriptor)
     sync("state/work")
     return count / (time.monotonic() - began)
+
+
+def cached_reads(count: int) -> float:
+    """Opens and reads the files of `small_files` in turn. Returns files a second."""
+    paths = [f"state/work/{number // 100}/{number}" for number in range(CACHED_FILES)]
+    began = 0.0
+    # The first turn fills the caches.
+    for number in range(-CACHED_FILES, count):
+        began = time.monotonic() if number == 0 else began
+        descriptor = os.open(paths[number % CACHED_FILES], os.O_RDONLY)
+        os.read(descriptor, 2 * PAGE)
+        os.close(descriptor)
+    return count / (time.monotonic() - began)
+
+
+def evict(path: str) -> None:
+    with open(path, "rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def cold_reads(count: int) -> float:
+    """Reads random pages of the file of `fill` from the disk. Returns pages a second."""
+    evict("state/work/file")
+    with open("state/work/file", "rb", buffering=0) as file:
+        pages = random.sample(range(os.fstat(file.fileno()).st_size // PAGE), count)
+        began = time.monotonic()
+        for page in pages:
+            os.pread(file.fileno(), PAGE, page * PAGE)
+    return count / (time.monotonic() - began)
+
+
+def save(source: str, name: str) -> float:
+    """Replaces a file by a rename, as careful programs do."""
+    with open(source, "rb") as old, open("state/work/new", "wb") as new:
+        shutil.copyfileobj(old, new)
+    sync("state/work/new")
+    os.rename("state/work/new", f"state/work/{name}")
+    sync("state/work")
+    return 0
+
+
+@functools.cache
+def recorder() -> tuple[sqlite3.Connection, random.Random]:
+    """The database stays open, because its last close would empty its WAL. Each peer gets the same rows."""
+    database = sqlite3.connect("state/work/recorder.db")
+    database.executescript("""
+        PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+        CREATE TABLE readings (sensor INTEGER, value REAL, at REAL, event TEXT);
+        CREATE INDEX by_sensor ON readings (sensor, at);
+        CREATE INDEX by_time ON readings (at);
+        CREATE INDEX by_event ON readings (event);
+    """)
+    return database, random.Random(1)
+
+
+def record(commits: int, rows: int, pause_s: int) -> float:
+    """Commits readings of 200 sensors to SQLite, as a home automation does."""
+    database, dice = recorder()
+    for _ in range(commits):
+        with database:
+            for _ in range(rows):
+                now = time.time()
+                values = dice.randrange(200), dice.random(), now, f"{now:.3f}-{dice.getrandbits(32):x}"
+                database.execute("INSERT INTO readings VALUES (?, ?, ?, ?)", values)
+        time.sleep(pause_s)
+    return 0
 
 
 def scatter(count: int, each_second: int, is_synced: bool) -> float:
@@ -127,6 +196,7 @@ def size() -> float:
 
 def main() -> None:
     jobs: list[Callable[..., float]] = [clear, fill, bulk, small_files, scatter, commits, library, checksum, nothing, size]
+    jobs += [cached_reads, cold_reads, save, record]
     listener = socket.socket(socket.AF_UNIX)
     # An abstract name ends with its process.
     listener.bind(f"\0{sys.argv[1]}")

@@ -123,9 +123,9 @@ class Testbed:
         ended = self.command(board, *words, "-o", "json")
         return None if ended.returncode else json.loads(ended.stdout)
 
-    def give_disks(self, size: str) -> None:
-        """An ext4 on a loop device for each board. Call it before `form`."""
-        for board in BOARDS:
+    def give_disks(self, size: str, *folders: str) -> None:
+        """An ext4 on a loop device for each board, and for these further folders. Call it before `form`."""
+        for board in (*BOARDS, *folders):
             image = self.place / f"{board}.disk"
             options = ["-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"]
             subprocess.run(["mkfs.ext4", *options, image, size], check=True, stdout=subprocess.DEVNULL)
