@@ -39,7 +39,7 @@ pub struct Tail {
     replayed: Replayed,
     /// The writes to these slots were prefetched.
     prefetched: Range<Slot>,
-    /// How many chunks were put together in vain for another file than the most likely one.
+    /// How many chunks were put together without success for another file than the most likely one.
     wrong_guesses: u32,
 }
 

@@ -151,7 +151,11 @@ impl Subject<'_> {
                 tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older states");
             }
             let synced = self.queue().await?.run(|worker| worker.sync_ended_run()).await;
-            synced.map_err(failed)?.map_err(|why| error(NOT_COPIED, why.to_string()))?;
+            if let Err(why) = synced.map_err(failed)? {
+                return Ok(Err(format!(
+                    "a reboot may replace its folder with a stored state: {why}"
+                )));
+            }
         }
         let sync = move || std::io::Result::Ok(rustix::fs::syncfs(folder.open_itself()?)?);
         let synced = on_thread(sync).await?;

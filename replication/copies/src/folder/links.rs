@@ -127,6 +127,13 @@ pub(crate) fn ended_at(service: &Path) -> Option<(i64, u32)> {
     End::read(service).filter(|_| !is_served(service)).map(|(_, mark)| mark.modified)
 }
 
+/// Makes the mark of that end durable. It may be on another disk than the state folder.
+pub(crate) fn sync_end(service: &Path) -> Result<(), FolderError> {
+    let (path, name) = mark_path(service, END);
+    let sync = |marks: Folder| marks.file(name.as_str())?.sync_all().and_then(|()| marks.sync());
+    Folder::open(&path).and_then(sync).map_err(|source| FolderError::Io { path, source })
+}
+
 /// Removes the mount that a killed file server has left. No process of the service may be left.
 pub(super) fn unmount(service: &Path) {
     if let Some(Err(error)) = started_in(service).map(|it| hedgerow_files::unmount_dead(&it)) {

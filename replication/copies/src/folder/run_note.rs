@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use hedgerow_core::base::id::Digest16;
+use hedgerow_core::state::table::CheckpointId;
 use serde::{Deserialize, Serialize};
 
 use super::{links, notes};
@@ -22,6 +23,9 @@ pub(crate) struct RunNote {
     pub(crate) commits: bool,
     /// The [end](links::ended_at) of a run, after which the folder was synced.
     pub(crate) synced_after: Option<(i64, u32)>,
+    /// The newest state when a run with commits began in a synced folder. That folder may have more than this state: edits,
+    /// or the fsyncs of a version without commits.
+    pub(crate) began_after: Option<CheckpointId>,
 }
 
 impl RunNote {
@@ -35,16 +39,19 @@ impl RunNote {
         self.commits && !is_synced
     }
 
-    /// Records that this version runs, unless the note says so. After a failure, there is no note.
+    /// Records that a version runs, unless the note says so. Without `began_after`, that field stays as it is. After a
+    /// failure, there is no note.
     pub(crate) fn record(
         service: &Path,
-        version: Digest16,
-        commits: bool,
+        (version, commits): (Digest16, bool),
+        began_after: Option<CheckpointId>,
     ) -> Result<(), FolderError> {
-        if Self::read(service).is_some_and(|note| note.version == version) {
+        let old = Self::read(service);
+        let began_after = began_after.or(old.and_then(|old| old.began_after));
+        if old.is_some_and(|old| (old.version, old.began_after) == (version, began_after)) {
             return Ok(());
         }
-        let written = Self { version, commits, synced_after: None }.write(service);
+        let written = Self { version, commits, synced_after: None, began_after }.write(service);
         written.inspect_err(|_| drop(super::forget(service, RUN_NOTE)))
     }
 

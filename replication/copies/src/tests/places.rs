@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
+use hedgerow_core::base::id::Digest16;
 use hedgerow_replication::log::{Change, Writer};
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::View as _;
@@ -10,6 +11,7 @@ use hedgerow_volume::volume::Slot;
 use super::*;
 use crate::aside::{Entry, Why, entries};
 use crate::damage::Replay;
+use crate::folder::run_note::RunNote;
 use crate::folder::{EpochMarker, links};
 use crate::kept::undo_list::DAY_S;
 use crate::offline::open_volume;
@@ -174,6 +176,23 @@ async fn a_former_active_continues_in_its_folder_unless_its_writes_are_supersede
         }
         assert_eq!(set_aside(&board.home, "newer"), vec!["new"; usize::from(expected == "old")]);
     }
+}
+
+#[tokio::test]
+async fn a_return_to_the_state_before_a_run_with_commits_sets_the_changed_files_aside() {
+    let board = Board::new(LARGE).await;
+    board.start(3).await;
+    on(&board.queue, |worker| worker.storage.before_change(Path::new("orders"))).await.unwrap();
+    fs::write(board.home.state().join("orders"), "new").unwrap();
+    let service = board.home.service();
+    RunNote::record(&service, (Digest16([1; 16]), true), Some(id(3, 1))).unwrap();
+    let mark = EpochMarker::read(&service).unwrap().unwrap();
+    EpochMarker { boot: "earlier".to_owned(), ..mark }.write(&service).unwrap();
+
+    begin(&board.queue, &service, 3, Begin::GoOn { after_power_cut: Some(id(3, 1)) }).await;
+    assert_eq!(orders(&board.home.state()), "old");
+    assert_eq!(set_aside(&board.home, "unsent"), ["new"]);
+    assert!(board.has_photo(&board.home.state()));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Starts after a reboot, when `commit = "standby"` was set or removed since the last run.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use super::undo::version;
 use super::*;
 use crate::folder::run_note::RUN_NOTE;
@@ -42,8 +44,12 @@ impl Board {
         EpochMarker { boot: "earlier".to_owned(), ..mark }.write(&self.home.service()).unwrap();
     }
 
+    /// Each text has a time of its own, however coarse the clock is.
     fn write(&self, text: &str) {
-        fs::write(self.home.state().join("orders"), text).unwrap();
+        let path = self.home.state().join("orders");
+        fs::write(&path, text).unwrap();
+        let time = UNIX_EPOCH + Duration::from_secs(text.bytes().map(u64::from).sum());
+        fs::File::open(path).unwrap().set_modified(time).unwrap();
     }
 
     fn read(&self) -> String {
@@ -133,5 +139,25 @@ async fn the_sync_after_a_stop_counts_only_until_any_release_starts_the_service_
         board.reboot();
         board.start(3, from_commits(), NextVersion { commits: true, ..version(1) }).await;
         assert_eq!(board.read(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_power_cut_before_the_first_state_with_commits_loses_no_earlier_write() {
+    for has_own_state in [false, true] {
+        let board = Board::after_run(false).await;
+        let next = NextVersion { commits: true, days: 0, ..version(2) };
+        board.start(3, from_commits(), next).await;
+        let newest = id(3, 1 + u64::from(has_own_state));
+        if has_own_state {
+            captured(&board.queue, &board.home.service(), newest).await.unwrap();
+            board.write("not committed");
+        }
+
+        board.reboot();
+        board.start(3, Begin::GoOn { after_power_cut: Some(newest) }, next).await;
+        let (expected, aside) = if has_own_state { ("folder", 0) } else { ("stored", 1) };
+        assert_eq!(board.read(), expected);
+        assert_eq!(set_aside(&board.home, "unsent"), vec!["folder"; aside]);
     }
 }

@@ -48,6 +48,17 @@ pub fn set_newer_files_aside(
     layers: &str,
     id: CheckpointId,
 ) -> Result<(), FolderError> {
+    let why = Why::new("interrupted", "the files that were newer than the kept memory");
+    copy_newer_files(worker, (state, layers), id, why)
+}
+
+/// As [`set_newer_files_aside`], for any reason. With an empty `layers`, all files are the service's.
+pub(super) fn copy_newer_files(
+    worker: &mut StoreWorker,
+    (state, layers): (&str, &str),
+    id: CheckpointId,
+    why: Why,
+) -> Result<(), FolderError> {
     let saved =
         worker.storage.manifests.store()?.manifest(STATES, ckpt(id)).map_err(StorageError::from)?;
     // A file counts as changed if the state lacks it, or has it with another modification time.
@@ -69,7 +80,6 @@ pub fn set_newer_files_aside(
         if newer.is_empty() {
             return Ok(());
         }
-        let why = Why::new("interrupted", "the files that were newer than the kept memory");
         Aside::of(&worker.site.service).copy_files(&top, &newer, why)
     });
     copied.map_err(|source| FolderError::SetAside { path, source })

@@ -75,6 +75,9 @@ pub fn begin(
     match (begin, has_begun_epoch, has_folder) {
         // A service that commits need not sync its files, so its folder may lack acknowledged writes.
         (Begin::GoOn { after_power_cut: Some(id) }, true, _) if lost_power => {
+            if let Some(mark) = mark.as_ref().filter(|_| has_folder) {
+                worker.before_return_to_commit(mark, id)?;
+            }
             put_in_place(worker, id, (service, state), folder)?;
         }
         // No stored state is to replace the folder. It stays, and its marker gets the present boot below.

@@ -129,6 +129,7 @@ pub fn begin(
 
     // A stored state may take the place of the folder below. It has what the same version wrote.
     let continues = next.continues || worker.continues_folder;
+    let began_after = worker.state_behind_folder(begin, next)?;
     let Some(begin) = worker.follow_last_run(begin, next)? else { return Ok(Begun::Lost) };
     let begun = start::begin(worker, service, state, epoch, begin)?;
     if begun != Begun::Ready {
@@ -158,7 +159,7 @@ pub fn begin(
     }
 
     // A rollback must start on a full disk. Then `adopt` tries again.
-    let _ = RunNote::record(service, next.digest, next.commits);
+    let _ = RunNote::record(service, (next.digest, next.commits), began_after);
     worker.storage.record_writer(Some((next.digest, epoch)));
     trial::before_start(service, epoch, next.stored.is_some())?;
     trial::tell_guard(&worker.site, next.stored.is_some())?;
@@ -180,7 +181,11 @@ pub fn adopt(
     let last_version =
         writer.map(|it| it.0).or_else(|| Some(worker.run_note(&mark)?.version)).unwrap_or(version);
     worker.storage.record_writer(Some((last_version, epoch)));
-    if last_version == version { RunNote::record(&service, version, commits) } else { Ok(()) }
+    if last_version == version {
+        RunNote::record(&service, (version, commits), None)
+    } else {
+        Ok(())
+    }
 }
 
 /// Stores the present data as an undo state, and lists it. `writer` is the version that has written it, with its epoch.

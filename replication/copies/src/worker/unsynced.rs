@@ -5,16 +5,23 @@
 
 #![warn(clippy::disallowed_methods)]
 
+use std::io::ErrorKind;
+
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Begin;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
 
+use crate::aside::Why;
+use crate::disk::is_nearly_full;
 use crate::error::{FolderError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder};
 use crate::folder::run_note::RunNote;
 use crate::folder::{EpochMarker, links};
+use crate::in_place::place::copy::Selection;
+use crate::state::ckpt;
 use crate::worker::undo::NextVersion;
-use crate::worker::{StoreWorker, start};
+use crate::worker::{StoreWorker, fallback, start};
 
 impl StoreWorker {
     /// The note of the run that has left `mark`. None: a release before 0.5.0 has started that run.
@@ -29,6 +36,43 @@ impl StoreWorker {
         let is_same_version = self.storage.catalog.writer() == Some((next.digest, mark.epoch));
         let noted = self.run_note(mark).map(|note| note.is_unsynced(&self.site.service));
         noted.or(is_same_version.then_some(next.commits))
+    }
+
+    /// See [`RunNote::began_after`]. Call it before the start.
+    pub(super) fn state_behind_folder(
+        &self,
+        begin: Begin,
+        next: NextVersion,
+    ) -> Result<Option<CheckpointId>, FolderError> {
+        let Begin::GoOn { after_power_cut: Some(newest) } = begin else { return Ok(None) };
+        let mark = EpochMarker::read(&self.site.service)?;
+        Ok(mark.filter(|mark| self.is_unsynced(mark, next) != Some(true)).map(|_| newest))
+    }
+
+    /// The state `id` is about to replace the folder after a power cut. If the run has had no state of its own, a copy of
+    /// the files that differ is set aside.
+    pub(super) fn before_return_to_commit(
+        &mut self,
+        mark: &EpochMarker,
+        id: CheckpointId,
+    ) -> Result<(), FolderError> {
+        if self.run_note(mark).is_none_or(|note| note.began_after != Some(id)) {
+            return Ok(());
+        }
+
+        let about = format!(
+            "files that differ from state {}, which has replaced them after a power cut",
+            ckpt(id)
+        );
+        let why = Why::new("unsent", about);
+        match self.storage.in_place().kept_root(id)? {
+            Some(root) => {
+                self.storage.in_place().catch_up()?;
+                let head = self.storage.volume()?.head().clone();
+                self.copy_aside(Selection { root: &head, without: Some(&root) }, "", why)
+            }
+            None => fallback::copy_newer_files(self, (&mark.state, ""), id, why),
+        }
     }
 
     /// Corrects the node's `begin` and [`Self::continues_folder`] for the last run. None: the commits of that run are lost.
@@ -58,14 +102,21 @@ impl StoreWorker {
     pub fn sync_ended_run(&self) -> Result<(), FolderError> {
         let service = &self.site.service;
         let mark = EpochMarker::read(service)?.filter(|mark| !mark.lost_power());
-        let Some((mark, end)) = mark.zip(links::ended_at(service)) else { return Ok(()) };
+        let note = mark.as_ref().and_then(|mark| self.run_note(mark));
+        let Some((mark, note)) = mark.zip(note).filter(|(_, note)| note.is_unsynced(service))
+        else {
+            return Ok(());
+        };
 
-        if let Some(note) = self.run_note(&mark).filter(|note| note.is_unsynced(service))
-            && self.sync_folder(&mark)?
-        {
-            RunNote { synced_after: Some(end), ..note }.write(service)?;
+        match links::ended_at(service) {
+            Some(end) if self.sync_folder(&mark)? => {
+                links::sync_end(service)?;
+                RunNote { synced_after: Some(end), ..note }.write(service)
+            }
+            // The mark of the end did not fit.
+            None if is_nearly_full(service) => Err(failed(service)(ErrorKind::StorageFull.into())),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns false if the folder is missing. A start reports that.

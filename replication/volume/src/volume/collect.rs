@@ -104,7 +104,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Collects when the packs have doubled, when a quarter of them is garbage, or when the disk needs the space. Until
+    /// Collects when the packs have doubled, when too much of them is garbage, or when the disk needs the space. Until
     /// then, the redo of one fold serves as the undo of the next.
     pub fn collect_if_due(&mut self) -> Result<()> {
         let packed = self.packs.file_bytes();

@@ -222,7 +222,7 @@ impl StoreWorker {
     }
 
     /// Sets a copy of the selected files aside under `name`, unless they have no bytes. Fails if the copy does not fit.
-    pub(super) fn copy_aside(
+    pub(in crate::worker) fn copy_aside(
         &mut self,
         what: Selection<'_>,
         name: &str,
