@@ -35,6 +35,7 @@ use crate::scans::priority::PriorityGuard;
 use crate::scans::{Freezer, Frozen, check_frozen};
 use crate::state::{StateSize, ckpt, page_bytes, state_bytes, wall_ns};
 use crate::storage::Storage;
+use crate::superseded::Superseded;
 
 /// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `skip_if`:
 /// if the state is still this one, nothing is stored. `is_final`: the service stays frozen, unless this fails.
@@ -76,7 +77,16 @@ fn by_any_engine(
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
     if storage.choose_in_place(&mark.state, None, freezer)? {
-        return in_place(storage, None, (id, skip_if), None);
+        let captured = in_place(storage, None, (id, skip_if), None)?;
+        // The new state has the edits since the stop, and must survive further ones.
+        let is_editable = Superseded::Edited.recorded_epoch(service) == Some(mark.epoch);
+        if is_editable
+            && !captured.unchanged
+            && let Err(error) = storage.before_edits(true)
+        {
+            tracing::warn!(instance = %storage.site.instance, %error, "an edit of its files may cost its newest state");
+        }
+        return Ok(captured);
     }
     by_reading(storage, &root, (id, skip_if), is_final, freezer)
 }

@@ -97,6 +97,17 @@ async fn an_edit_after_a_stop_loses_nothing_and_only_a_lost_checkpoint_is_report
 }
 
 #[tokio::test]
+async fn a_state_with_an_edit_after_a_stop_survives_the_next_edit() {
+    let home = Home::new();
+    let (_all, queue) = migrated(&home).await;
+    on(&queue, |worker| worker.storage.before_edits(false).unwrap()).await;
+    fs::write(home.state().join("orders"), "first").unwrap();
+    captured(&queue, &home.service(), id(1, 3)).await.unwrap();
+    fs::write(home.state().join("orders"), "second").unwrap();
+    assert_eq!(orders(&queue, id(1, 3)).await.as_deref(), Some("first"));
+}
+
+#[tokio::test]
 async fn a_missing_live_folder_loses_its_states_and_is_not_touched() {
     let home = Home::new();
     let (_all, queue) = migrated(&home).await;
