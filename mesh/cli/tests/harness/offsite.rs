@@ -52,6 +52,8 @@ pub(crate) struct Server {
 struct Link {
     bytes: AtomicU64,
     cut_at: AtomicU64,
+    /// A cut ends all connections. Otherwise a client could avoid the refusals on a spare one.
+    cuts: AtomicU64,
     refusals_after_cut: AtomicU64,
     /// So many further connections get only the answer 503.
     refusals: AtomicU64,
@@ -123,7 +125,7 @@ impl Server {
         self.link.bytes.load(SeqCst)
     }
 
-    /// Breaks the connection after so many further bytes, and refuses so many new ones.
+    /// Breaks all connections after so many further bytes, and refuses so many new ones.
     pub(crate) fn cut_after(&self, bytes: u64, refusals: u64) {
         self.link.refusals_after_cut.store(refusals, SeqCst);
         self.link.cut_at.store(self.traffic() + bytes, SeqCst);
@@ -146,10 +148,14 @@ impl Link {
 
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream) {
         let (mut buffer, _) = (vec![0; 256 << 10], to.set_nodelay(true));
-        while let Ok(count @ 1..) = from.read(&mut buffer) {
+        let cuts = self.cuts.load(SeqCst);
+        while let Ok(count @ 1..) = from.read(&mut buffer)
+            && self.cuts.load(SeqCst) == cuts
+        {
             let before = self.bytes.fetch_add(count as u64, SeqCst);
             if (before + 1..=before + count as u64).contains(&self.cut_at.load(SeqCst)) {
                 self.refusals.store(self.refusals_after_cut.load(SeqCst), SeqCst);
+                self.cuts.fetch_add(1, SeqCst);
                 break;
             }
             // A server may answer before it has read the whole request. The other direction ends the connection then.
