@@ -19,6 +19,8 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
 
     guest.up("guest");
     until("it is remembered", || guest.ps()[0]["state"] == "unknown");
+    let listed = guest.text(&["ps"]).out;
+    assert!(!listed.contains("ready"), "{listed}");
     let ps = guest.ps();
     assert_eq!(ps[0]["instance"], "a");
     assert!(ps[0]["why"].as_str().unwrap().contains("its newest state on this board is from 20"));

@@ -297,6 +297,21 @@ pub(super) mod tests {
         assert!(!why(&mut node, shown).1.contains("two boards"));
     }
 
+    #[test]
+    fn after_a_start_a_member_counts_as_up_only_when_a_board_has_answered() {
+        let (mut node, peer) = node();
+        let seen = |node: &Node| {
+            let status = node.status(at(10));
+            (status.up, status.suspect, status.view)
+        };
+        node.was_admitted = true;
+        assert_eq!(seen(&node), (2, 0, ViewState::Whole));
+
+        // That is how the journal leaves a member: up, and without a link.
+        node.links.on_disconnected(&peer.id(), String::new(), at(5));
+        assert_eq!(seen(&node), (1, 1, ViewState::Isolated));
+    }
+
     /// The incarnations in the records of the hellos that are sent, and whether each is an answer.
     fn hellos(effects: &[Effect]) -> Vec<(u64, bool)> {
         let hello = |effect: &Effect| match effect {

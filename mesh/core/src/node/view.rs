@@ -120,6 +120,18 @@ impl Node {
         alone.then(|| MasterReason::NoVoteHere(named(others)))
     }
 
+    /// Whether only the journal says that a member is up: since its start, this board has heard neither from that member nor
+    /// from a master. A board with other links can judge only its fellow voters so, because it need not link to the rest.
+    fn is_only_remembered(&self, node: &NodeId) -> bool {
+        let (me, voters) = (self.me.id(), &self.authority.table().voters);
+        let is_fellow_voter = voters.contains(&me) && voters.contains(node);
+        let lacks_link = *node != me && !self.links.is_usable(node);
+        lacks_link
+            && self.was_admitted
+            && self.directory.newest().is_none()
+            && (is_fellow_voter || self.links.usable().next().is_none())
+    }
+
     fn master_why(&self, master: &NodeId, announced: &Table) -> Reason {
         let own = self.authority.table();
         let is_moving = own.version > announced.version && own.moving_vote().is_some();
@@ -209,6 +221,7 @@ impl Node {
     fn view(&self, now: Time) -> (ViewState, Reason) {
         let (silent, of) = self.membership.silent();
         let others_up = self.members.up().count().saturating_sub(1);
+        let unheard = self.members.up().filter(|(node, _)| self.is_only_remembered(node)).count();
         let refused = || {
             let last = self.refusal_to_show()?;
             let refused = if last.by_me { ViewReason::Refuses } else { ViewReason::RefusedBy };
@@ -235,6 +248,10 @@ impl Node {
                 (ViewState::Isolated, ViewReason::Isolated { silent, of })
             }
             Phase::Running if others_up == 0 => (ViewState::Alone, ViewReason::AllGone),
+            Phase::Running if unheard == others_up => {
+                let silence = ViewReason::Isolated { silent: unheard, of: unheard };
+                (ViewState::Isolated, refused().unwrap_or(silence))
+            }
             Phase::Running => {
                 let doubts = || {
                     let doubted = self.directory.doubted()?;
@@ -268,7 +285,7 @@ impl Node {
         let watch = self.membership.watch(node);
         let suspect = self.membership.suspicions().get(node).is_some();
         let state = match member.standing {
-            Liveness::Up if suspect => BoardState::Suspect,
+            Liveness::Up if suspect || self.is_only_remembered(node) => BoardState::Suspect,
             Liveness::Up => BoardState::Up,
             Liveness::Down if self.sleeps(member) => BoardState::Asleep,
             Liveness::Down => BoardState::Down,
@@ -316,6 +333,9 @@ impl Node {
             (Liveness::Up, Some(suspicion)) => {
                 let by = suspicion.by.iter().map(|by| self.name_of(by)).collect();
                 return Some(BoardReason::Suspected(by));
+            }
+            (Liveness::Up, None) if self.is_only_remembered(node) => {
+                return Some(BoardReason::Suspected(vec![self.name_of(&self.me.id())]));
             }
             (Liveness::Up, None) => {}
             (Liveness::Down, _) => return Some(BoardReason::Down(ago)),

@@ -91,6 +91,7 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
         return String::new();
     }
     let ready = match (instance.ready, instance.unable) {
+        _ if instance.service_state() == ServiceState::Unknown => "standby unknown",
         (true, _) => "standby ready",
         (false, true) => "standby cannot start it",
         (false, false) => "standby not ready",
