@@ -286,6 +286,8 @@ impl Node {
         #[cfg(feature = "net")]
         services.connect(client.clone(), &swarm, &hosts);
         #[cfg(feature = "net")]
+        services.adopt_last_runs(&node);
+        #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(thread_error)?;
 
         let driver = Driver {

@@ -13,7 +13,9 @@ mod delta;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Capture, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::interface::io::{
+    Begin, Capture, Input, NotFetched, STATES_KEPT_MAX, Transferred,
+};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::holdings::Held;
@@ -25,7 +27,7 @@ use hedgerow_replication::transfer::TransferError;
 use self::delta::Flow;
 use super::World;
 use super::task::Task;
-use crate::board::Wake;
+use crate::board::{Board, Wake};
 use crate::distribution::LinkModel;
 use crate::faults::Fault;
 use crate::host::{Capturing, Folder};
@@ -114,6 +116,8 @@ impl World {
         }
         let service = self.plan.service_of(&instance.service);
         let syncs = service.is_some_and(|it| it.fsync.is_some() && it.commit == Commit::Async);
+        let commits = service.is_some_and(|it| it.commit == Commit::Standby);
+        let last_commit = self.last_commit(board, &instance, id).filter(|_| commits && freezes);
         let state = self.board(board);
         let run = state.host.shims.get_mut(&instance).and_then(|shim| shim.run.as_mut());
         // If the service does not run, its folder is captured as it is, but only if it belongs to this epoch,
@@ -121,7 +125,7 @@ impl World {
         let is_current =
             |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
         let folder = state.host.folders.get(&instance).filter(is_current);
-        let on_disk = folder.and_then(|folder| folder.state);
+        let on_disk = folder.and_then(|folder| folder.state).or(last_commit);
         let point = match run {
             Some(run) => {
                 if freezes {
@@ -146,6 +150,17 @@ impl World {
         self.board(board).host.store.begin_capture(&instance, id, point);
         let takes = self.fsync_of_state(board);
         self.later(now + takes, Task::Captured(board, process, instance, id, point));
+    }
+
+    /// The state to which the driver returns a folder after a power cut, before it makes the last capture `id` of that folder.
+    fn last_commit(&self, board: BoardIndex, of: &Instance, id: CheckpointId) -> Option<Point> {
+        let Board { node, host, .. } = &self.boards[usize::from(board)];
+        let begin = node.as_ref().filter(|_| host.is_torn(of, id.epoch))?.resume_from_commits(of);
+        let Some(Begin::GoOn { after_power_cut: Some(newest) }) = begin else { return None };
+        match host.store.read(of, newest) {
+            Found::State(point) => Some(point),
+            Found::OtherBytes | Found::Nothing(_) => None,
+        }
     }
 
     fn capture_ends(

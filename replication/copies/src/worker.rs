@@ -21,6 +21,7 @@ use hedgerow_volume::state::{ROOT, View as _};
 
 use crate::error::{FolderError, StorageError};
 use crate::folder::legacy::is_own_link;
+use crate::folder::run_note::RunNote;
 use crate::legacy::Images;
 use crate::site::Site;
 use crate::storage::Storage;
@@ -50,6 +51,8 @@ pub struct StoreWorker {
     /// The next deletion of the store is skipped, because only the store has some data. The next start of the agent tries
     /// again.
     must_stay: bool,
+    /// The note of the last run, while the disk has no space for it.
+    unwritten_note: Option<RunNote>,
     /// Whether a removed service had checkpoints in this store.
     pub has_checkpoints: bool,
 }
@@ -69,6 +72,7 @@ impl StoreWorker {
             since: None,
             retired: None,
             must_stay: false,
+            unwritten_note: None,
             has_checkpoints: false,
         }
     }

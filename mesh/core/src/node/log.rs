@@ -9,7 +9,7 @@ use crate::interface::io::Begin;
 use crate::parts::copies::Source;
 use crate::parts::failover::active::Assignment;
 use crate::service::order::{FsyncStatus, Instance, Serving};
-use crate::service::spec::Fsync;
+use crate::service::spec::{Fsync, ServiceSpec};
 use crate::state::table::Row;
 
 impl Node {
@@ -46,6 +46,15 @@ impl Node {
     #[doc(hidden)]
     pub fn resume_from_commits(&self, instance: &Instance) -> Option<Begin> {
         self.failover.assignment(instance)?.resume_from_commits(&self.holdings)
+    }
+
+    /// The instances that this board is the active of, each with its version and epoch. Before the first input, these are
+    /// from the journal, so they describe the last runs here.
+    #[doc(hidden)]
+    pub fn assigned_versions(&self) -> impl Iterator<Item = (&Instance, &ServiceSpec, Epoch)> {
+        self.failover.assignments().filter_map(|(instance, Assignment { row, .. })| {
+            Some((instance, self.specs.get(&row.spec)?, row.epoch))
+        })
     }
 
     /// The age of the newest copy on another board. The write log on that board counts as part of the copy.

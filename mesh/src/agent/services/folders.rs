@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use hedgerow_copies::folder::legacy::is_in_image;
 use hedgerow_copies::folder::links;
-use hedgerow_copies::worker::undo::NextVersion;
+use hedgerow_copies::worker::undo::{NextVersion, adopt};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::table::Row;
 use hedgerow_sys::tasks::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -35,7 +36,25 @@ impl Services {
         let Some((spec, epoch)) = stopped else { return };
         if let Some(queue) = self.copies.store_for(instance).ok().filter(|_| !keeps_memory(spec)) {
             let next = NextVersion::of(node, instance, spec);
-            queue.put(move |it| it.adopt_after_reboot(epoch, next));
+            let replays_log = node.replays_log(instance);
+            queue.put(move |it| it.adopt_after_reboot(epoch, next, replays_log));
+        }
+    }
+
+    /// Records how the last runs were, if an earlier release has started them. Call it before the node gets an input: the
+    /// files of the services may have changed while this board was off.
+    pub(in crate::agent) fn adopt_last_runs(&self, node: &Node) {
+        for (instance, spec, epoch) in node.assigned_versions() {
+            let (version, commits) = (spec.digest(), spec.replicate.commit == Commit::Standby);
+            if spec.state.is_some()
+                && let Ok(queue) = self.copies.store_for(instance)
+            {
+                // A record that does not fit stays in memory, and is written later.
+                queue.put(move |worker| {
+                    let adopted = adopt(worker, (version, epoch), commits);
+                    drop(adopted.and_then(|()| worker.sync_ended_run()));
+                });
+            }
         }
     }
 }

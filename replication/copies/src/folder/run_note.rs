@@ -23,7 +23,7 @@ pub(crate) struct RunNote {
     pub(crate) commits: bool,
     /// The [end](links::ended_at) of a run, after which the folder was synced.
     pub(crate) synced_after: Option<(i64, u32)>,
-    /// The newest state when a run with commits began in a synced folder. That folder may have more than this state: edits,
+    /// The newest state when a run with commits began in a synced folder, or got this note. That folder may have more than this state: edits,
     /// or the fsyncs of a version without commits.
     pub(crate) began_after: Option<CheckpointId>,
 }

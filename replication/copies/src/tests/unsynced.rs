@@ -33,6 +33,10 @@ impl Board {
     async fn start(&self, epoch: u64, how: Begin, next: NextVersion) -> Begun {
         on(&self.queue, move |worker| {
             let service = worker.site.service.clone();
+            let next = NextVersion {
+                after_commits: Some(how).filter(|_| next.commits).or(next.after_commits),
+                ..next
+            };
             (worker.replays_log, worker.continues_folder) = (epoch > 3, epoch > 3);
             undo::begin(worker, (&service, "state"), (Epoch(epoch), how), next).unwrap()
         })
@@ -121,7 +125,7 @@ async fn a_stopped_service_returns_to_its_commits_once_and_then_keeps_its_edits(
     let next = NextVersion { after_commits: Some(from_commits()), ..version(2) };
     for expected in ["stored", "edited"] {
         board.reboot();
-        on(&board.queue, move |it| it.adopt_after_reboot(Epoch(3), next)).await;
+        on(&board.queue, move |it| it.adopt_after_reboot(Epoch(3), next, false)).await;
         assert_eq!(board.read(), expected);
         board.write("edited");
     }
@@ -160,4 +164,61 @@ async fn a_power_cut_before_the_first_state_with_commits_loses_no_earlier_write(
         assert_eq!(board.read(), expected);
         assert_eq!(set_aside(&board.home, "unsent"), vec!["folder"; aside]);
     }
+}
+
+#[tokio::test]
+async fn after_an_unknown_run_both_the_folder_and_the_last_commit_are_kept() {
+    for (commits, how, expected, (reason, aside)) in [
+        (true, from_commits(), "stored", ("unsent", "folder")),
+        (false, RESUME, "folder", ("unproven", "stored")),
+    ] {
+        let board = Board::after_run(!commits).await;
+        fs::remove_file(board.home.service().join(RUN_NOTE)).unwrap();
+        board.reboot();
+        let next = NextVersion { commits, after_commits: Some(from_commits()), ..version(2) };
+        assert_eq!(board.start(3, how, next).await, Begun::Ready);
+        assert_eq!(board.read(), expected);
+        assert_eq!(set_aside(&board.home, reason), [aside]);
+    }
+}
+
+#[tokio::test]
+async fn the_journal_tells_how_an_earlier_release_ran() {
+    let board = Board::after_run(true).await;
+    fs::remove_file(board.home.service().join(RUN_NOTE)).unwrap();
+    board.reboot();
+    on(&board.queue, |worker| {
+        worker.storage.record_writer(None);
+        undo::adopt(worker, (version(1).digest, Epoch(3)), true).unwrap();
+    })
+    .await;
+
+    board.start(3, RESUME, NextVersion { after_commits: Some(from_commits()), ..version(2) }).await;
+    assert_eq!(board.read(), "stored");
+    assert_eq!(set_aside(&board.home, "unsent"), ["folder"], "that may be an edit");
+}
+
+#[tokio::test]
+async fn a_note_that_cannot_be_written_still_counts() {
+    let board = Board::after_run(true).await;
+    let (service, away) = (board.home.service(), board.home.service().with_extension("away"));
+    fs::remove_file(service.join(RUN_NOTE)).unwrap();
+    board.reboot();
+    fs::rename(&service, &away).unwrap();
+    on(&board.queue, |it| it.record_run((version(1).digest, true), None)).await.unwrap_err();
+    fs::rename(&away, &service).unwrap();
+
+    board.start(3, RESUME, NextVersion { after_commits: Some(from_commits()), ..version(2) }).await;
+    assert_eq!(board.read(), "stored");
+}
+
+#[tokio::test]
+async fn a_stopped_service_that_still_commits_is_captured_with_its_last_commit_after_a_reboot() {
+    let board = Board::after_run(true).await;
+    links::ended(&board.home.service());
+    board.reboot();
+    let next = NextVersion { commits: true, after_commits: Some(from_commits()), ..version(1) };
+    on(&board.queue, move |it| it.adopt_after_reboot(Epoch(3), next, false)).await;
+    captured(&board.queue, &board.home.service(), id(3, 2)).await.unwrap();
+    assert_eq!(board.read(), "stored");
 }

@@ -114,7 +114,15 @@ impl StoreWorker {
             }
             _ => return Ok(()),
         };
+        self.set_state_aside(id, why)
+    }
 
+    /// Sets all files of a state aside, if the store has it.
+    pub(super) fn set_state_aside(
+        &mut self,
+        id: CheckpointId,
+        why: Why,
+    ) -> Result<(), FolderError> {
         if !self.storage.stored_states()?.contains(&id) {
             return Ok(());
         }
@@ -303,6 +311,7 @@ impl StoreWorker {
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain(other_files) {
             forget(&service, file)?;
         }
+        self.unwritten_note = None;
         self.images.retire_image();
         Ok(())
     }

@@ -25,7 +25,6 @@ use crate::aside::walk;
 use crate::board::Board;
 use crate::disk::lacks_space;
 use crate::error::{CaptureFailure, FolderError, NotUndoable, StorageError};
-use crate::folder::run_note::RunNote;
 use crate::folder::{self, EpochMarker};
 use crate::kept::undo_list::{UndoState, days_of};
 use crate::layout::STATES;
@@ -159,7 +158,7 @@ pub fn begin(
     }
 
     // A rollback must start on a full disk. Then `adopt` tries again.
-    let _ = RunNote::record(service, (next.digest, next.commits), began_after);
+    let _ = worker.record_run((next.digest, next.commits), began_after);
     worker.storage.record_writer(Some((next.digest, epoch)));
     trial::before_start(service, epoch, next.stored.is_some())?;
     trial::tell_guard(&worker.site, next.stored.is_some())?;
@@ -167,7 +166,7 @@ pub fn begin(
 }
 
 /// Records the version of an instance that an earlier release has started here, or whose records did not fit.
-/// `version` is the one in the order.
+/// `version` is the one in the order, or in the journal when the agent starts.
 pub fn adopt(
     worker: &mut StoreWorker,
     (version, epoch): (Digest16, Epoch),
@@ -181,11 +180,14 @@ pub fn adopt(
     let last_version =
         writer.map(|it| it.0).or_else(|| Some(worker.run_note(&mark)?.version)).unwrap_or(version);
     worker.storage.record_writer(Some((last_version, epoch)));
-    if last_version == version {
-        RunNote::record(&service, (version, commits), None)
-    } else {
-        Ok(())
+    if last_version != version {
+        return Ok(());
     }
+
+    // Without a note, nothing tells whether the folder has edits or fsyncs that the newest state lacks.
+    let may_be_ahead = commits && worker.run_note(&mark).is_none();
+    let newest = may_be_ahead.then(|| worker.storage.stored_states()).transpose()?;
+    worker.record_run((version, commits), newest.and_then(|mut all| all.pop()))
 }
 
 /// Stores the present data as an undo state, and lists it. `writer` is the version that has written it, with its epoch.

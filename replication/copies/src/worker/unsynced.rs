@@ -1,16 +1,17 @@
 //! Decides by the [last run](RunNote) whether a state folder survives a reboot.
 //!
 //! The node decides that by the present version. The two differ if `commit = "standby"` was set or removed in between, or
-//! if the folder was synced after a stop.
+//! if the folder was synced after a stop. If the last run is unknown, the data of the other side is set aside.
 
 #![warn(clippy::disallowed_methods)]
 
 use std::io::ErrorKind;
 
-use hedgerow_core::base::id::Epoch;
+use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::tree::Root;
 
 use crate::aside::Why;
 use crate::disk::is_nearly_full;
@@ -24,11 +25,26 @@ use crate::worker::undo::NextVersion;
 use crate::worker::{StoreWorker, fallback, start};
 
 impl StoreWorker {
-    /// The note of the run that has left `mark`. None: a release before 0.5.0 has started that run.
+    /// The note of the run that has left `mark`. None: release 0.4.0 has started that run, and the journal
+    /// names another version.
     pub(super) fn run_note(&self, mark: &EpochMarker) -> Option<RunNote> {
         let writer = self.storage.catalog.writer().filter(|(_, epoch)| *epoch == mark.epoch);
         RunNote::read(&self.site.service)
+            .or(self.unwritten_note)
             .filter(|note| writer.is_none_or(|(version, _)| version == note.version))
+    }
+
+    /// As [`RunNote::record`]. A note that does not fit is kept in memory.
+    pub(crate) fn record_run(
+        &mut self,
+        (version, commits): (Digest16, bool),
+        began_after: Option<CheckpointId>,
+    ) -> Result<(), FolderError> {
+        let began_after = began_after.or(self.unwritten_note.and_then(|note| note.began_after));
+        let written = RunNote::record(&self.site.service, (version, commits), began_after);
+        let note = RunNote { version, commits, synced_after: None, began_after };
+        self.unwritten_note = written.is_err().then_some(note);
+        written
     }
 
     /// Whether the folder of `mark` may lack acknowledged writes after a reboot. None: that is unknown.
@@ -49,14 +65,14 @@ impl StoreWorker {
         Ok(mark.filter(|mark| self.is_unsynced(mark, next) != Some(true)).map(|_| newest))
     }
 
-    /// The state `id` is about to replace the folder after a power cut. If the run has had no state of its own, a copy of
-    /// the files that differ is set aside.
+    /// The state `id` is about to replace the folder after a power cut. A copy of the files that differ is set aside, unless
+    /// that state is known to be from a run with commits.
     pub(super) fn before_return_to_commit(
         &mut self,
         mark: &EpochMarker,
         id: CheckpointId,
     ) -> Result<(), FolderError> {
-        if self.run_note(mark).is_none_or(|note| note.began_after != Some(id)) {
+        if self.run_note(mark).is_some_and(|note| note.began_after != Some(id)) {
             return Ok(());
         }
 
@@ -67,12 +83,31 @@ impl StoreWorker {
         let why = Why::new("unsent", about);
         match self.storage.in_place().kept_root(id)? {
             Some(root) => {
-                self.storage.in_place().catch_up()?;
-                let head = self.storage.volume()?.head().clone();
+                let head = self.present_root()?;
                 self.copy_aside(Selection { root: &head, without: Some(&root) }, "", why)
             }
             None => fallback::copy_newer_files(self, (&mark.state, ""), id, why),
         }
+    }
+
+    /// The folder of an unknown run is about to continue after a power cut. Sets the state `id` aside, which may have commits
+    /// that the folder lacks.
+    fn set_commits_aside(&mut self, id: CheckpointId) -> Result<(), FolderError> {
+        let about = "needed only if the service had `commit = \"standby\"` when the power failed";
+        match self.storage.in_place().kept_root(id)?.filter(|_| self.site.is_live()) {
+            Some(root) => {
+                let head = self.present_root()?;
+                let about = format!("files of state {} that differ, {about}", ckpt(id));
+                let files = Selection { root: &root, without: Some(&head) };
+                self.copy_aside(files, "", Why::new("unproven", about))
+            }
+            None => self.set_state_aside(id, Why::new("unproven", format!("a copy, {about}"))),
+        }
+    }
+
+    fn present_root(&mut self) -> Result<Root, FolderError> {
+        self.storage.in_place().catch_up()?;
+        Ok(self.storage.volume()?.head().clone())
     }
 
     /// Corrects the node's `begin` and [`Self::continues_folder`] for the last run. None: the commits of that run are lost.
@@ -91,11 +126,35 @@ impl StoreWorker {
         }
 
         self.continues_folder &= is_unsynced == Some(false);
-        Ok(match (begin, is_unsynced) {
-            (Begin::GoOn { .. }, Some(true)) if !next.commits => next.after_commits,
-            (Begin::GoOn { .. }, Some(false)) => Some(Begin::GoOn { after_power_cut: None }),
-            _ => Some(begin),
-        })
+        match begin {
+            Begin::GoOn { .. } => self.resume_after_power_cut(&mark, next),
+            _ => Ok(Some(begin)),
+        }
+    }
+
+    /// How `next` continues the epoch of `mark`. None: the commits of the last run are lost.
+    fn resume_after_power_cut(
+        &mut self,
+        mark: &EpochMarker,
+        next: NextVersion,
+    ) -> Result<Option<Begin>, FolderError> {
+        let is_unsynced = self.is_unsynced(mark, next);
+        if is_unsynced.unwrap_or(next.commits) {
+            return Ok(next.after_commits);
+        }
+
+        if is_unsynced.is_none()
+            && let Some(Begin::GoOn { after_power_cut: Some(id) }) = next.after_commits
+        {
+            match self.set_commits_aside(id) {
+                // The service could not have continued with that state either.
+                Err(error) if error.is_loss() => {
+                    tracing::warn!(instance = %self.site.instance, %error, "its last state is not set aside");
+                }
+                result => result?,
+            }
+        }
+        Ok(Some(Begin::GoOn { after_power_cut: None }))
     }
 
     /// Syncs the folder of a run with `commit = "standby"` that has ended. Later edits then survive a reboot.
@@ -131,19 +190,18 @@ impl StoreWorker {
         Ok(true)
     }
 
-    /// Prepares the folder of a stopped service after a reboot, as a start of `next` would. Then the folder can be
-    /// captured. If that start returns to the last commit of its own version, the state with that commit serves instead.
-    pub fn adopt_after_reboot(&mut self, epoch: Epoch, next: NextVersion) {
+    /// Prepares the folder of a stopped service after a reboot, as a start of `next` would. Then the folder can be captured.
+    /// `replays_log` is as for a start.
+    pub fn adopt_after_reboot(&mut self, epoch: Epoch, next: NextVersion, replays_log: bool) {
         let service = self.site.service.clone();
         let mark = EpochMarker::read(&service).ok().flatten();
-        if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
-            let begin = match self.is_unsynced(&mark, next) {
-                Some(true) | None if next.commits => None,
-                Some(true) => next.after_commits,
-                Some(false) | None => Some(Begin::GoOn { after_power_cut: None }),
-            };
-            // The capture reports a folder that is missing, or that is still of an earlier boot.
-            let _ = begin.map(|begin| start::begin(self, &service, &mark.state, epoch, begin));
+        // The capture reports a folder that is missing, or that is still of an earlier boot.
+        if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power())
+            && let Ok(Some(begin)) = self.resume_after_power_cut(&mark, next)
+        {
+            self.replays_log = replays_log;
+            let _ = start::begin(self, &service, &mark.state, epoch, begin);
+            self.replays_log = false;
         }
         // The confirmation of the stop reports a failure.
         let _ = self.sync_ended_run();

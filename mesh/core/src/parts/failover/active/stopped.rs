@@ -12,7 +12,6 @@ use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{Failover, Notice, want_spec};
 use crate::service::order::Instance;
-use crate::service::spec::Commit;
 
 /// The delay before a failed capture is repeated. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -115,11 +114,10 @@ impl Failover {
         let Some(it) = self.assignments.get_mut(instance).filter(|it| it.row.retiring) else {
             return;
         };
-        // After a reboot, these services may continue from their newest state. Their folder is not captured then.
+        // After a reboot, a service with `keep = "memory"` continues from its newest state, so its folder is not captured.
         let needs_no_capture = ctx.specs.get(&it.row.spec).is_some_and(|spec| {
             let keeps_memory = spec.containers().is_some_and(|all| all.memory);
-            let uses_state = keeps_memory || spec.replicate.commit == Commit::Standby;
-            spec.state.is_none() || uses_state && it.data.resumed && it.last_copy.failures > 0
+            spec.state.is_none() || keeps_memory && it.data.resumed && it.last_copy.failures > 0
         });
         let LastCopy { failures, .. } = it.last_copy;
         it.last_copy = match is_captured || needs_no_capture {
