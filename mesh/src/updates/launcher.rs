@@ -22,6 +22,8 @@ const LOG_TARGET: &str = "hedgerow::launcher";
 /// The environment variables with the process id of the launcher, and with the path of its program.
 const PID: &str = "HEDGEROW_LAUNCHER_PID";
 const FILE: &str = "HEDGEROW_LAUNCHER";
+/// The environment variable that launchers set from release 0.5.0 on.
+const DECOMPRESSES: &str = "HEDGEROW_LAUNCHER_DECOMPRESSES";
 /// The exit code by which an agent asks the launcher to start the next version.
 const RESTART_CODE: i32 = 75;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,6 +62,11 @@ pub fn installed() -> PathBuf {
 /// The launcher, if it has started this process. Services and hooks inherit its variables.
 pub fn parent() -> Option<u32> {
     launcher_pid().filter(|id| *id == std::os::unix::process::parent_id())
+}
+
+/// Whether the launcher is of a release before 0.5.0. Its program takes the place of this one after three failures.
+pub(crate) fn is_before_0_5() -> bool {
+    parent().is_some() && env::var_os(DECOMPRESSES).is_none()
 }
 
 /// Whether an earlier process has already executed the `init` or `join` of this command line.
@@ -174,7 +181,7 @@ fn is_on_trial(programs: &Programs, launch: &Launch) -> bool {
 fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.arg0(installed()).args(env::args_os().skip(1));
-    command.env(PID, process::id().to_string()).env(FILE, installed());
+    command.env(PID, process::id().to_string()).env(FILE, installed()).env(DECOMPRESSES, "1");
     command
 }
 

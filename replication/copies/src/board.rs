@@ -13,6 +13,11 @@ pub trait Board: Debug + Send + Sync {
     /// before it may return.
     fn is_program_on_trial(&self) -> bool;
 
+    /// Whether release 0.4.0 may take the place of this program unasked.
+    fn may_return_to_0_4(&self) -> bool {
+        self.is_program_on_trial()
+    }
+
     /// The number of the last revision of a service with this digest.
     fn revision_of(&self, service: &str, digest: Digest16) -> Option<u32>;
 

@@ -62,10 +62,9 @@ impl Site {
         self.board().is_some_and(Board::is_program_on_trial)
     }
 
-    /// Whether packs and the received log are compressed. A trial of this program may return to release 0.4.0, which
-    /// cannot read those.
+    /// Whether packs and the received log are compressed. Release 0.4.0 cannot read those.
     pub(crate) fn may_compress(&self) -> bool {
-        !self.is_program_on_trial()
+        !self.board().is_some_and(Board::may_return_to_0_4)
     }
 
     /// Measures the present job.

@@ -7,6 +7,7 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_updates::steps::Programs;
 
 use crate::board::revisions::{self, RevisionStore};
+use crate::updates::launcher;
 
 // A state from before an update needs its revision to run.
 const _: () = assert!(REVISIONS_MAX == revisions::REVISIONS_MAX);
@@ -28,6 +29,10 @@ impl StoreBoard {
 impl Board for StoreBoard {
     fn is_program_on_trial(&self) -> bool {
         self.programs.as_ref().is_some_and(|programs| programs.due().trial.is_some())
+    }
+
+    fn may_return_to_0_4(&self) -> bool {
+        self.is_program_on_trial() || launcher::is_before_0_5()
     }
 
     fn revision_of(&self, service: &str, digest: Digest16) -> Option<u32> {
