@@ -17,6 +17,7 @@
 //! do not prove the sender.
 
 mod change;
+mod decompress;
 mod error;
 mod frames;
 mod inbox;
@@ -34,6 +35,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{Change, NewEntry, Stamp};
+#[doc(hidden)]
+pub use self::decompress::decompress;
 pub use self::error::LogError;
 pub use self::inbox::Inbox;
 #[doc(hidden)]

@@ -417,6 +417,11 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
+    /// Prepare the data folder of this board for a return to release 0.4.0.
+    ///
+    /// It decompresses the older states and the received write logs, which that release cannot read otherwise. First stop the
+    /// services of this board or move them, and stop the agent. Do not start this release again afterwards.
+    Downgrade,
     /// Print the script that completes commands and names in a shell.
     ///
     /// For bash, put `source <(hedgerow completion bash)` into ~/.bashrc. The Debian package installs all three scripts.

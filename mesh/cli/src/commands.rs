@@ -8,6 +8,7 @@ pub(crate) mod cp;
 pub(crate) mod dashboard;
 pub(crate) mod delta;
 pub(crate) mod doctor;
+pub(crate) mod downgrade;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod federation;

@@ -37,7 +37,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Boards", &["nodes", "ping", "drain", "undrain", "power", "leave", "forget", "recover"]),
     ("Several sites", &["clusters", "federation"]),
     ("Dashboard and API", &["dashboard", "token"]),
-    ("Releases", &["update", "delta"]),
+    ("Releases", &["update", "delta", "downgrade"]),
     (OTHERS, &["experiment", "bundle", "version"]),
 ];
 const OTHERS: &str = "Other commands";

@@ -187,6 +187,7 @@ fn run(context: &Context, command: Command) -> Outcome {
             block_on(kv::serve(&data, (listen, port), commit))
         }
         Command::Leave { force } => block_on(leave::leave(context, force)),
+        Command::Downgrade => commands::downgrade::downgrade(context),
         Command::Completion { shell } => completion::print_script(shell),
         Command::Version => block_on(version::version(context)),
     }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `driver` | the agent's handle, [`Copies`] |
 //! | `log`; `fetch`, `serve`, `messages`, `compression` | the write log and the states on their way between boards |
-//! | `drill`, `offline`, `pinned`, `preflight`, `removed` | readers of states: drills, exports, and checks |
+//! | `downgrade`, `drill`, `offline`, `pinned`, `preflight`, `removed` | readers of states: downgrades, drills, exports, and checks |
 //! | `queue` | one thread for each instance |
 //! | `worker` | a start, an update and a removal: what they replace, and what they set aside |
 //! | `storage` | the one interface to states: captures, scrubs, and what gives way on a full disk |
@@ -29,6 +29,7 @@ pub mod board;
 pub mod compression;
 pub mod damage;
 pub mod disk;
+pub mod downgrade;
 pub mod drill;
 mod driver;
 pub mod error;

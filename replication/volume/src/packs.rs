@@ -158,6 +158,19 @@ impl Packs {
         Ok(())
     }
 
+    /// Stores each compressed chunk again without compression. A damaged one stays missing.
+    pub(crate) fn decompress(&mut self) -> Result<()> {
+        for row in self.places.range(Keys::all()) {
+            let (hash, place) = row?;
+            if let Some(Stored { bytes, is_compressed: true }) = self.read(decode(&place)?)?
+                && let Some(bytes) = self.codec.decompress(&bytes)?
+            {
+                self.append(&hash, &bytes, false)?;
+            }
+        }
+        Ok(())
+    }
+
     fn used_bytes(&self) -> Result<BTreeMap<u32, u64>> {
         let mut used: BTreeMap<_, _> = self.sizes.keys().map(|pack| (*pack, 0)).collect();
         for row in self.places.range(Keys::all()) {

@@ -136,6 +136,24 @@ impl Volume {
         self.packs.compresses = is_on;
     }
 
+    /// Decompresses the packs in `vfs`, so that release 0.4.0 can read all states. The volume must be closed. An interruption
+    /// loses nothing.
+    #[doc(hidden)]
+    pub fn decompress(vfs: Arc<dyn Vfs>) -> Result<()> {
+        let trees = Trees::open(vfs.clone())?;
+        let mut record = Record::decode(&trees.committed())?;
+        let open_packs = || Packs::open(vfs.clone(), trees.edit(&record.places));
+
+        let mut packs = open_packs()?;
+        let places = packs.decompress().and_then(|()| packs.sync()).inspect_err(|_| {
+            // The new packs may have filled the disk.
+            let _ = open_packs().and_then(|mut committed| committed.remove_unused());
+        });
+        record.places = places?;
+        trees.commit(record.encode())?;
+        packs.remove_unused()
+    }
+
     /// When a state was first kept, in Unix seconds. `None` also if no time was set.
     pub fn kept_at(&self, id: CkptId) -> Option<u64> {
         self.record.times.get(&id).copied().filter(|time| *time > 0)

@@ -57,7 +57,9 @@ fn client_for(meshes: &Meshes, command: &Command) -> Outcome<Option<PathBuf>> {
         Command::Clusters if meshes.chosen().is_none() => Ok(meshes.client().unwrap_or_default()),
         Command::Update(it) if !it.targets_one_mesh() => Ok(meshes.client().unwrap_or_default()),
         // `HEDGEROW_MESH` counts too: a user who has set it does not expect the local board to leave.
-        Command::Leave { .. } => only_for_boards(meshes, !matches!(meshes.client(), Ok(None))),
+        Command::Leave { .. } | Command::Downgrade => {
+            only_for_boards(meshes, !matches!(meshes.client(), Ok(None)))
+        }
         Command::Version => Ok(meshes.client().unwrap_or_default()),
         Command::Status(_) | Command::Nodes | Command::Why { .. } | Command::Ping { .. } => {
             meshes.client()

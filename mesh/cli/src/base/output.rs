@@ -80,7 +80,7 @@ pub(crate) struct Running {
 /// `hedgerow leave`, `hedgerow ticket revoke`, `hedgerow stop`, `hedgerow rm`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Done {
-    /// `left`, `revoked`, `stopped`, `stopping`, `removed` or `removing`.
+    /// `left`, `revoked`, `stopped`, `stopping`, `removed`, `removing` or `prepared`.
     pub(crate) done: String,
     /// The object of the command.
     pub(crate) object: String,

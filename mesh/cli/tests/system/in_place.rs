@@ -3,6 +3,7 @@
 mod damage;
 mod deltas;
 mod direct;
+mod downgrade;
 mod space;
 mod unsent;
 mod wear;

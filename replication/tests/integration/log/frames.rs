@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hedgerow_replication::log::{
-    Checker, Inbox, LogError, Position, Reader, Replayed, for_each_change, record_bytes,
+    Checker, Inbox, LogError, Position, Reader, Replayed, decompress, for_each_change, record_bytes,
 };
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_testkit::random_bytes;
@@ -205,4 +205,24 @@ fn a_record_that_was_damaged_before_its_compression_is_reported_and_can_be_sent_
     log.reopen();
     log.inbox.append(start(1), &intact).unwrap();
     assert_eq!((log.replay().changes, log.replay().dropped_bytes), (2, 0));
+}
+
+#[test]
+fn a_segment_is_decompressed_to_its_records_unless_that_would_hide_damage() {
+    for is_damaged in [false, true] {
+        let mut received = Received::new();
+        let middle = received.append(&random_bytes(1, 5000));
+        for _ in 0..3 {
+            received.inbox.sync_without_zeros().unwrap();
+            received.append(&b"text".repeat(200_000));
+        }
+        let mut stored = fs::read(received.path()).unwrap();
+        stored[middle - 100] ^= u8::from(is_damaged);
+        fs::write(received.path(), &stored).unwrap();
+
+        let result = decompress(&OsVfs::at(received.scratch.join("")));
+        assert_eq!(result.is_err(), is_damaged);
+        let expected = if is_damaged { stored } else { received.records.clone() };
+        assert!(fs::read(received.path()).unwrap() == expected);
+    }
 }

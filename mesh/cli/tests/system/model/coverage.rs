@@ -14,11 +14,12 @@ const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose c
     api POST /v1/services/{service}/files/download, api POST /v1/services/{service}/backups/list";
 
 /// What needs no step, with the reason.
-const EXEMPT: [(&str, &str); 9] = [
+const EXEMPT: [(&str, &str); 10] = [
     ("demo", "makes its own mesh"),
     ("demo clean-up", "works only in the mesh of `demo`"),
     ("demo plug", "works only in the mesh of `demo`"),
     ("demo unplug", "works only in the mesh of `demo`"),
+    ("downgrade", "needs release 0.4.0, and has a test with it"),
     ("trial", "makes its own mesh"),
     ("demo-page", "is a service, and gives no order"),
     ("kv", "is a service, and gives no order"),
