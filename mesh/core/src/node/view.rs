@@ -248,9 +248,9 @@ impl Node {
                 (ViewState::Isolated, ViewReason::Isolated { silent, of })
             }
             Phase::Running if others_up == 0 => (ViewState::Alone, ViewReason::AllGone),
+            // Each start passes through this state, so it is no fault yet.
             Phase::Running if unheard == others_up => {
-                let silence = ViewReason::Isolated { silent: unheard, of: unheard };
-                (ViewState::Isolated, refused().unwrap_or(silence))
+                return (ViewState::Isolated, refused().map_or(Reason::Nothing, Reason::from));
             }
             Phase::Running => {
                 let doubts = || {
