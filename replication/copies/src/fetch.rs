@@ -25,6 +25,7 @@ use hedgerow_replication::delta::DeltaError;
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
@@ -48,10 +49,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const REUSED_WAIT: Duration = Duration::from_millis(1500);
 /// How often a peer may say that it is still packing.
 const WAITS_MAX: u32 = 1200;
-/// The sender gets flow-control credit each time this many bytes are consumed.
+/// The sender gets flow-control credit when this many bytes are consumed, and the last credit is [`CREDIT_INTERVAL`] old.
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
-/// Bytes read from a stream at once.
-const READ_BYTES: usize = 16 << 10;
+/// Each credit costs both boards a packet and some wakeups. This delay is far below the one that shrinks the window.
+const CREDIT_INTERVAL: Duration = Duration::from_millis(2);
+/// The buffer of [`Channel::take`] grows by this much at a time.
+const READ_BYTES: usize = 1 << 20;
 
 /// A state to fetch.
 #[derive(Clone, Debug)]
@@ -288,6 +291,9 @@ pub struct Channel {
     used_ns: u64,
     consumed: u64,
     credited: u64,
+    credited_at: Instant,
+    /// How many bytes of chunks one request asks for. It follows the speed of the link.
+    frame_bytes: usize,
     /// The protocol version on this stream. The peer has refused newer ones.
     version: u16,
 }
@@ -300,6 +306,8 @@ impl Channel {
             used_ns: clock::now_ns(),
             consumed: 0,
             credited: 0,
+            credited_at: Instant::now(),
+            frame_bytes: in_place::FRAME_BYTES_MIN,
             version: VERSION,
         }
     }
@@ -355,25 +363,40 @@ impl Channel {
 
     /// Receives this many bytes of the transfer. The buffer grows by what arrives, not by what was announced.
     pub async fn take(&mut self, bytes: usize) -> Result<Vec<u8>, WireError> {
-        let mut taken = Vec::new();
-        let mut piece = vec![0; READ_BYTES];
-        while taken.len() < bytes {
-            let limit = piece.len().min(bytes - taken.len());
-            let count = self.incoming.read_some(&mut piece[..limit]).await?;
-            taken.extend_from_slice(&piece[..count]);
-
-            self.consumed += count as u64;
-            if self.consumed - self.credited >= CREDIT_STEP_BYTES {
-                self.credit().await?;
+        let (mut taken, mut filled) = (Vec::new(), 0);
+        while filled < bytes {
+            if filled == taken.len() {
+                taken.resize(bytes.min(filled + READ_BYTES), 0);
             }
+            let count = self.read_and_credit(&mut taken[filled..]).await?;
+            filled += count;
+            self.consumed += count as u64;
+        }
+
+        if self.consumed - self.credited >= CREDIT_STEP_BYTES {
+            self.credit().await?;
         }
         Ok(taken)
+    }
+
+    /// Reads some bytes, and sends the credit that becomes due meanwhile: the sender may wait for it.
+    async fn read_and_credit(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
+        if self.consumed - self.credited >= CREDIT_STEP_BYTES {
+            let due = self.credited_at + CREDIT_INTERVAL;
+            if Instant::now() < due
+                && let Ok(read) = timeout_at(due, self.incoming.read_some(into)).await
+            {
+                return read;
+            }
+            self.credit().await?;
+        }
+        self.incoming.read_some(into).await
     }
 
     /// Tells the sender how many bytes were consumed.
     pub async fn credit(&mut self) -> Result<(), WireError> {
         if self.credited < self.consumed {
-            self.credited = self.consumed;
+            (self.credited, self.credited_at) = (self.consumed, Instant::now());
             self.outgoing.send(&Request::Consumed(self.consumed)).await?;
         }
         Ok(())

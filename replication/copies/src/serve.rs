@@ -49,8 +49,9 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the node learns that a transfer is at work.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes written at once. A heartbeat may always have to wait for this many.
-const PIECE_BYTES: usize = 16 << 10;
+/// The limits of the bytes that are written at once. A heartbeat may always have to wait for the first.
+const PIECE_BYTES_MIN: u64 = 16 << 10;
+const PIECE_BYTES_MAX: u64 = 256 << 10;
 
 /// Why a request is refused. The peer gets the text.
 #[derive(Debug, thiserror::Error)]
@@ -362,17 +363,31 @@ pub async fn paced(
     outgoing: &mut Outgoing,
     pace: &Mutex<&mut Pace>,
     credit: &Notify,
-    bytes: &[u8],
+    mut bytes: &[u8],
 ) -> Result<(), WireError> {
-    for piece in bytes.chunks(PIECE_BYTES) {
-        let length = piece.len() as u64;
-        while locked(pace).available() < length {
+    while !bytes.is_empty() {
+        let Some(length) = next_piece(&mut locked(pace), bytes.len()) else {
             credit.notified().await;
-        }
-        locked(pace).on_sent(length, clock::now_ns());
+            continue;
+        };
+        let piece;
+        (piece, bytes) = bytes.split_at(length);
         outgoing.raw(piece).await?;
     }
     Ok(())
+}
+
+/// Counts the next piece of `left` bytes as sent, and returns its length. None: the window is full.
+///
+/// Each piece wakes the tasks of the connection on both boards, so a fast link gets long ones. A window holds at least
+/// four, because each gives one measurement of the delay.
+fn next_piece(pace: &mut Pace, left: usize) -> Option<usize> {
+    let wanted = (pace.window() / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX).min(left as u64);
+    let length = wanted.min(pace.available());
+    (length >= wanted.min(PIECE_BYTES_MIN)).then(|| {
+        pace.on_sent(length, clock::now_ns());
+        length as usize
+    })
 }
 
 fn locked<'a, 'p>(pace: &'a Mutex<&'p mut Pace>) -> MutexGuard<'a, &'p mut Pace> {

@@ -8,7 +8,7 @@ mod session;
 mod space;
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -30,8 +30,13 @@ use crate::messages::{
 use crate::queue::Queue;
 use crate::worker::StoreWorker;
 
-/// The chunks of one request. A cut loses the frame that is in flight.
-const FRAME_BYTES: usize = 256 << 10;
+/// The chunks of one request. A cut loses the frame that is in flight, but each frame costs both boards a job of the store.
+pub(super) const FRAME_BYTES_MIN: usize = 256 << 10;
+const FRAME_BYTES_MAX: usize = 1 << 20;
+/// A frame above the smallest size should arrive within this time.
+const FRAME_TIME: Duration = Duration::from_millis(100);
+/// The limit of the chunks in all open requests. Their answers wait in memory.
+const ASKED_BYTES_MAX: usize = PULLS_MAX * FRAME_BYTES_MIN;
 /// The most pages of one state: several times what the largest volume needs.
 const INDEX_BYTES_MAX: u64 = 16 << 30;
 /// A shorter transfer shows no progress.
@@ -53,6 +58,7 @@ pub(super) async fn receive(
     offer: Offer,
 ) -> Result<(Transferred, bool), FetchError> {
     let activity = Arc::new(Activity::default());
+    let frame_bytes = AtomicUsize::new(channel.frame_bytes);
     let (mut link, driver) = Link::new(channel, &activity);
     let receiver = Receiver {
         queue,
@@ -60,6 +66,7 @@ pub(super) async fn receive(
         session: Arc::new(Mutex::new(Session::new(job.id))),
         activity: activity.clone(),
         cancel_guard: CancelOnDrop::default(),
+        frame_bytes: &frame_bytes,
     };
     let work = async move {
         match receiver.receive(&mut link, offer).await {
@@ -68,6 +75,7 @@ pub(super) async fn receive(
         }
     };
     let (fetched, is_usable) = tokio::try_join!(work, async { Ok(driver.await) })?;
+    channel.frame_bytes = frame_bytes.into_inner();
     Ok((Transferred { wire_bytes: channel.incoming.bytes, ..fetched }, is_usable))
 }
 
@@ -77,6 +85,8 @@ struct Receiver<'a> {
     session: Arc<Mutex<Session>>,
     activity: Arc<Activity>,
     cancel_guard: CancelOnDrop,
+    /// See [`Channel::frame_bytes`].
+    frame_bytes: &'a AtomicUsize,
 }
 
 impl Receiver<'_> {
@@ -164,10 +174,12 @@ impl Receiver<'_> {
         mut wants_deltas: bool,
     ) -> Result<(), FetchError> {
         let mut next = Some(Slot::default());
-        let (mut planned, mut asked) = (VecDeque::<Vec<Chunk>>::new(), VecDeque::new());
+        let mut planned = VecDeque::<Vec<Chunk>>::new();
+        let mut asked = VecDeque::<(Vec<Chunk>, bool)>::new();
         let (mut examined, mut done, mut first_answer) = (0, 0, None);
         loop {
-            let may_ask = asked.len() < PULLS_MAX;
+            let asked_bytes: usize = asked.iter().map(|(chunks, _)| bytes_of(chunks)).sum();
+            let may_ask = asked.len() < PULLS_MAX && asked_bytes < ASKED_BYTES_MAX;
             if may_ask && let Some(chunks) = planned.pop_front() {
                 let slots = chunks.iter().map(|it| (it.slot.number, it.slot.index));
                 let pull = if wants_deltas { Pull::Deltas } else { Pull::Chunks };
@@ -180,9 +192,12 @@ impl Receiver<'_> {
                 let count = (session::BATCH_CHUNKS as u64).min(demand.chunks - examined);
                 examined += count;
                 done += count.saturating_sub(lacking.len() as u64);
-                planned.extend(split(lacking, session::BATCH_CHUNKS, FRAME_BYTES, |it| it.len));
+                let frame_bytes = self.frame_bytes.load(Ordering::Relaxed);
+                planned.extend(split(lacking, session::BATCH_CHUNKS, frame_bytes, |it| it.len));
             } else if let Some((chunks, has_deltas)) = asked.pop_front() {
+                let waiting_since = Instant::now();
                 let frame = link.answer().await?;
+                self.adjust_frames(bytes_of(&chunks), waiting_since.elapsed());
                 let count = chunks.len() as u64;
                 if let Some(undecoded) = self.stage(chunks, frame, has_deltas).await? {
                     // The old content is missing or damaged here. A scrub reports damage.
@@ -205,6 +220,13 @@ impl Receiver<'_> {
                 });
             }
         }
+    }
+
+    /// Follows the link after the wait for a frame. Frames come in bursts, so they grow in small steps, and shrink at once.
+    fn adjust_frames(&self, bytes: usize, waited: Duration) {
+        let size = self.frame_bytes.load(Ordering::Relaxed);
+        let next = if waited > FRAME_TIME { FRAME_BYTES_MIN } else { size + bytes / 8 };
+        self.frame_bytes.store(next.min(FRAME_BYTES_MAX), Ordering::Relaxed);
     }
 
     /// Stages the answer to a request for `chunks`. Gives them back if a delta cannot be decoded.
@@ -270,6 +292,10 @@ impl Receiver<'_> {
         });
         done.await?
     }
+}
+
+fn bytes_of(chunks: &[Chunk]) -> usize {
+    chunks.iter().map(|chunk| chunk.len).sum()
 }
 
 /// Each request with its item of the frame.

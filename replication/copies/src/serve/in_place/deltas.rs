@@ -73,7 +73,7 @@ impl Sending<'_> {
             let bytes = worker.storage.in_place().read_to_send(root, &slots)?;
             let chunks = Vec::from_iter(slots.into_iter().zip(bytes));
             let frame = compression.measured(&feed, false, |effort| {
-                pack(worker, root, &chunks, encoder.as_mut(), effort)
+                pack(worker, root, chunks, encoder.as_mut(), effort)
             });
             Ok((frame?, encoder))
         });
@@ -88,18 +88,18 @@ impl Sending<'_> {
 fn pack(
     worker: &mut StoreWorker,
     root: &Root,
-    chunks: &[Content],
+    mut chunks: Vec<Content>,
     mut encoder: Option<&mut Transfer>,
     effort: Effort,
 ) -> Result<(Vec<u8>, Effort), PackError> {
     let mut reader = worker.storage.volume()?.reader();
     let (mut items, mut deltas) = (Vec::new(), Vec::new());
-    for part in chunks.chunk_by(|(a, _), (b, _)| a < b && Transfer::is_same_delta(*a, *b)) {
+    for part in chunks.chunk_by_mut(|(a, _), (b, _)| a < b && Transfer::is_same_delta(*a, *b)) {
         let encode = |it: &mut Transfer| it.encode(&mut reader, root, part, effort);
         match encoder.as_deref_mut().map(encode) {
             Some(Ok(Some(delta))) => deltas.push(delta),
             // An error concerns only the old state, so the plain chunks are still right.
-            _ => items.extend(part.iter().map(|(_, bytes)| bytes.clone())),
+            _ => items.extend(part.iter_mut().map(|(_, bytes)| std::mem::take(bytes))),
         }
     }
 
