@@ -48,13 +48,27 @@ async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, counter: &Counter) 
         counter.add(length);
         to.write_all(&buffer[..length]).await?;
 
-        let is_bulk = length == BUFFER_BYTES;
-        if is_bulk && let Some((pipe, _permit)) = Pipe::borrow() {
-            // After an error or a cancellation, the pipe may hold bytes of this connection. So it is closed then.
-            pipe.move_waiting(from.as_ref(), to.as_ref(), counter).await?;
-            idle().push(pipe);
+        if length == BUFFER_BYTES {
+            move_bulk(from.as_ref(), to.as_ref(), counter).await?;
         }
     }
+}
+
+/// Moves bytes through pipes, until few are waiting or no pipe is free.
+async fn move_bulk(from: &TcpStream, to: &TcpStream, counter: &Counter) -> io::Result<()> {
+    while let Some((pipe, permit)) = Pipe::borrow() {
+        // After an error or a cancellation, the pipe may hold bytes of this connection. So it is closed then.
+        let moved = pipe.move_waiting(from, to, counter).await?;
+        idle().push(pipe);
+        drop(permit);
+        if moved < BUFFER_BYTES {
+            break;
+        }
+
+        // This waits as a `read` does, which also gets past urgent data.
+        from.peek(&mut [0]).await?;
+    }
+    Ok(())
 }
 
 struct Pipe {
@@ -77,7 +91,7 @@ impl Pipe {
         Some(Self { reader, writer })
     }
 
-    /// Moves bytes until `from` has no more for now. The pipe is empty afterwards.
+    /// Moves bytes until `from` has no more for now, and returns their number. The pipe is empty afterwards.
     ///
     /// Only the caller's next `read` tells whether the stream has ended, because `splice` also stops at urgent data.
     async fn move_waiting(
@@ -85,23 +99,28 @@ impl Pipe {
         from: &TcpStream,
         to: &TcpStream,
         counter: &Counter,
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
+        let mut moved = 0_usize;
         loop {
-            let mut left = match splice(from, &self.writer, PIPE_BYTES) {
-                Ok(0) => return Ok(()),
+            let length = match splice(from, &self.writer, PIPE_BYTES) {
+                Ok(0) => return Ok(moved),
                 Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(moved),
                 // The kernel reports a reset only once. To a later `read`, it would look like the end of the stream.
                 Err(error) => return Err(error),
             };
-            counter.add(left);
+            counter.add(length);
+            moved = moved.saturating_add(length);
 
+            let mut left = length;
             while left > 0 {
                 left -= to.async_io(Interest::WRITABLE, || splice(&self.reader, to, left)).await?;
             }
 
             // Leases share this runtime, and must not wait for a download.
-            tokio::task::yield_now().await;
+            if moved >= PIPE_BYTES {
+                tokio::task::yield_now().await;
+            }
         }
     }
 }
