@@ -18,6 +18,9 @@ pub(super) struct SpaceCheck {
 impl Tree {
     /// Fails if this many new bytes would take reserved blocks. The guard gives way first.
     pub(super) fn check_reserve(&mut self, caller: Caller, bytes: u64) -> Result<()> {
+        if bytes <= UNCHECKED_BYTES_MAX && self.has_ample_space() {
+            return self.check_guard();
+        }
         self.guard.leave_space(bytes);
         self.check_guard()?;
         self.check_blocks(caller, bytes)
