@@ -12,9 +12,9 @@ from pathlib import Path
 from statistics import median
 
 import log_postgres
-from log_files import disk_bytes, do, link_bytes, plain_service, settle, start
+from log_files import disk_bytes, do, plain_service, settle, start
 from log_plan import Plan, interleaved
-from testbed import Failure, Testbed, testbed, until
+from testbed import Failure, Testbed, port_of, testbed, until
 
 # The boards also send leases and gossip. Their rate is measured for this long, and subtracted.
 IDLE_S = 10
@@ -57,22 +57,35 @@ def redis_versions(folder: Path, count: int) -> list[Path]:
     return paths
 
 
+def count_received(board: str) -> Callable[[], int]:
+    """Counts the packets that reach a board from now on, with their headers. All of TCP counts, because the direct link uses it."""
+    rules = f"udp dport {port_of(board)} counter name received; meta l4proto tcp counter name received"
+    table = f"table ip saves {{ counter received {{ }}; chain in {{ type filter hook input priority 0; {rules}; }}; }}"
+    subprocess.run(["nft", table], check=True)
+
+    def received() -> int:
+        listed = subprocess.run(["nft", "--json", "list counter ip saves received"], capture_output=True, check=True)
+        return int(json.loads(listed.stdout)["nftables"][-1]["counter"]["bytes"])
+
+    return received
+
+
 def saves(plan: Plan) -> Iterator[str]:
-    require("redis-server", "redis-cli", "zstd")
+    require("nft", "redis-server", "redis-cli", "zstd")
     with testbed(plan.program, "saves", plan.preset) as boards:
         boards.form()
         start(boards, plan.engine)
         settle(boards, plan.engine)
-        before = link_bytes()
+        received = count_received(boards.protected(plan.engine, plan.engine)["standby"])
         time.sleep(IDLE_S)
-        idle_rate = (link_bytes() - before) / IDLE_S
+        idle_rate = received() / IDLE_S
 
         def save(version: Path) -> float:
-            before, began = link_bytes(), time.monotonic()
+            before, began = received(), time.monotonic()
             do(plan.engine, "save", str(version), version.stem)
             boards.order("b1", "checkpoint", plan.engine)
             time.sleep(2)
-            return link_bytes() - before - idle_rate * (time.monotonic() - began)
+            return received() - before - idle_rate * (time.monotonic() - began)
 
         def patch_bytes(old: Path, new: Path) -> int:
             return len(subprocess.run(["zstd", "-qc", f"--patch-from={old}", new], capture_output=True, check=True).stdout)
@@ -82,7 +95,7 @@ def saves(plan: Plan) -> Iterator[str]:
             sent = median([save(version) for version in versions][1:])
             patch = median(map(patch_bytes, versions, versions[1:]))
             size_mb = versions[0].stat().st_size / 1e6
-            yield f"{what} of {size_mb:.1f} MB: {sent / 1000:.1f} kB on the link, {sent / patch:.1f} × a patch of zstd ({patch:.0f} B)"
+            yield f"{what} of {size_mb:.1f} MB: {sent / 1000:.1f} kB to the standby, {sent / patch:.1f} × a patch of zstd ({patch:.0f} B)"
 
 
 def written_ratios(boards: Testbed, service: str, engine: str, work: Callable[[], None]) -> str:
