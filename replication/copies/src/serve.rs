@@ -379,13 +379,16 @@ pub async fn paced(
 
 /// Counts the next piece of `left` bytes as sent, and returns its length. None: the window is full.
 ///
-/// Each piece wakes the tasks of the connection on both boards, so a fast link gets long ones. A window holds at least
-/// four, because each gives one measurement of the delay.
+/// Each piece wakes the tasks of the connection on both boards, so a fast link gets long ones.
 fn next_piece(pace: &mut Pace, left: usize) -> Option<usize> {
     let wanted = (pace.window() / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX).min(left as u64);
     let length = wanted.min(pace.available());
     (length >= wanted.min(PIECE_BYTES_MIN)).then(|| {
-        pace.on_sent(length, clock::now_ns());
+        // A credit can be for a part of a piece, and must still give a measurement of the delay.
+        let now_ns = clock::now_ns();
+        for start in (0..length).step_by(PIECE_BYTES_MIN as usize) {
+            pace.on_sent(PIECE_BYTES_MIN.min(length - start), now_ns);
+        }
         length as usize
     })
 }

@@ -222,7 +222,7 @@ impl Receiver<'_> {
         }
     }
 
-    /// Follows the link after the wait for a frame. Frames come in bursts, so they grow in small steps, and shrink at once.
+    /// Follows the link after the wait for a frame. Frames come in bursts, so a short wait counts less than a long one.
     fn adjust_frames(&self, bytes: usize, waited: Duration) {
         let size = self.frame_bytes.load(Ordering::Relaxed);
         let next = if waited > FRAME_TIME { FRAME_BYTES_MIN } else { size + bytes / 8 };
