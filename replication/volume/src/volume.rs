@@ -144,7 +144,9 @@ impl Volume {
         let mut record = Record::decode(&trees.committed())?;
         let open_packs = || Packs::open(vfs.clone(), trees.edit(&record.places));
 
+        // An interrupted attempt may have left packs.
         let mut packs = open_packs()?;
+        packs.remove_unused()?;
         let places = packs.decompress().and_then(|()| packs.sync()).inspect_err(|_| {
             // The new packs may have filled the disk.
             let _ = open_packs().and_then(|mut committed| committed.remove_unused());
