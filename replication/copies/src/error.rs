@@ -165,7 +165,9 @@ pub enum CaptureFailure {
     #[error("its state folder was not begun under this right ({0:?})")]
     OtherEpoch(Option<Epoch>),
     /// The board lost power since the service ran in this folder.
-    #[error("its board lost power, and its state folder has not been recovered since")]
+    #[error(
+        "its board lost power, and its state folder has not been recovered since: see the log of that board"
+    )]
     LostPower,
     /// The service could not be frozen.
     #[error("it could not be frozen: {0}")]

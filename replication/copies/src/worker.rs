@@ -53,6 +53,8 @@ pub struct StoreWorker {
     must_stay: bool,
     /// The note of the last run, while the disk has no space for it.
     unwritten_note: Option<RunNote>,
+    /// Describes the state and the folder whose differences were last set aside after a power cut.
+    copied_digest: Option<u64>,
     /// Whether a removed service had checkpoints in this store.
     pub has_checkpoints: bool,
 }
@@ -73,6 +75,7 @@ impl StoreWorker {
             retired: None,
             must_stay: false,
             unwritten_note: None,
+            copied_digest: None,
             has_checkpoints: false,
         }
     }

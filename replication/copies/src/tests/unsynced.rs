@@ -222,3 +222,20 @@ async fn a_stopped_service_that_still_commits_is_captured_with_its_last_commit_a
     captured(&board.queue, &board.home.service(), id(3, 2)).await.unwrap();
     assert_eq!(board.read(), "stored");
 }
+
+#[tokio::test]
+async fn edits_after_a_restore_by_an_earlier_release_are_set_aside_once_for_all_attempts() {
+    let board = Board::after_run(true).await;
+    fs::remove_file(board.home.service().join(RUN_NOTE)).unwrap();
+    // The service continues with state 3.1, so this one is not its newest.
+    captured(&board.queue, &board.home.service(), id(3, 2)).await.unwrap();
+    board.reboot();
+    on(&board.queue, |it| undo::adopt(it, (version(1).digest, Epoch(3)), true)).await.unwrap();
+
+    for (text, entries) in [("edited", 1), ("edited", 1), ("edited again", 2)] {
+        board.write(text);
+        let mark = EpochMarker::read(&board.home.service()).unwrap().unwrap();
+        on(&board.queue, move |it| it.before_return_to_commit(&mark, id(3, 1))).await.unwrap();
+        assert_eq!(set_aside(&board.home, "unsent").len(), entries);
+    }
+}

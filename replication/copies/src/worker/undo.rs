@@ -187,7 +187,7 @@ pub fn adopt(
     // Without a note, nothing tells whether the folder has edits or fsyncs that the newest state lacks.
     let may_be_ahead = commits && worker.run_note(&mark).is_none();
     let newest = may_be_ahead.then(|| worker.storage.stored_states()).transpose()?;
-    worker.record_run((version, commits), newest.and_then(|mut all| all.pop()))
+    worker.record_run((version, commits), newest.map(|mut all| all.pop().unwrap_or_default()))
 }
 
 /// Stores the present data as an undo state, and lists it. `writer` is the version that has written it, with its epoch.

@@ -5,7 +5,10 @@
 
 #![warn(clippy::disallowed_methods)]
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::ErrorKind;
+use std::ops::ControlFlow;
+use std::path::Path;
 
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::interface::io::Begin;
@@ -13,7 +16,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::tree::Root;
 
-use crate::aside::Why;
+use crate::aside::{Why, walk};
 use crate::disk::is_nearly_full;
 use crate::error::{FolderError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder};
@@ -67,15 +70,23 @@ impl StoreWorker {
 
     /// The state `id` is about to replace the folder after a power cut. A copy of the files that differ is set aside, unless
     /// that state is known to be from a run with commits.
-    pub(super) fn before_return_to_commit(
+    pub(crate) fn before_return_to_commit(
         &mut self,
         mark: &EpochMarker,
         id: CheckpointId,
     ) -> Result<(), FolderError> {
-        if self.run_note(mark).is_some_and(|note| note.began_after != Some(id)) {
+        let is_of_run = |earlier: CheckpointId| id.epoch == mark.epoch && id > earlier;
+        if self.run_note(mark).is_some_and(|note| note.began_after.is_none_or(is_of_run)) {
             return Ok(());
         }
+        self.copy_once(mark, (id, "folder"), |worker| worker.set_folder_files_aside(mark, id))
+    }
 
+    fn set_folder_files_aside(
+        &mut self,
+        mark: &EpochMarker,
+        id: CheckpointId,
+    ) -> Result<(), FolderError> {
         let about = format!(
             "files that differ from state {}, which has replaced them after a power cut",
             ckpt(id)
@@ -103,6 +114,32 @@ impl StoreWorker {
             }
             None => self.set_state_aside(id, Why::new("unproven", format!("a copy, {about}"))),
         }
+    }
+
+    /// Runs `copy`, unless it has succeeded for this state and this side, and no file has changed since. Otherwise a start that
+    /// keeps failing would fill the disk.
+    fn copy_once(
+        &mut self,
+        mark: &EpochMarker,
+        (id, side): (CheckpointId, &str),
+        copy: impl FnOnce(&mut Self) -> Result<(), FolderError>,
+    ) -> Result<(), FolderError> {
+        let found = StateFolder::find(&self.site.service, &mark.state)?;
+        let mut digest = DefaultHasher::new();
+        (id.epoch.0, id.seq, side, &mark.boot).hash(&mut digest);
+        let walked = Folder::open(found.path()).and_then(|top| {
+            walk::files(&top, Path::new(""), |path, status| {
+                (path, status.len, status.modified).hash(&mut digest);
+                ControlFlow::Continue(())
+            })
+        });
+
+        let digest = walked.is_ok().then(|| digest.finish());
+        if digest.is_none() || digest != self.copied_digest {
+            copy(self)?;
+            self.copied_digest = digest;
+        }
+        Ok(())
     }
 
     fn present_root(&mut self) -> Result<Root, FolderError> {
@@ -146,7 +183,7 @@ impl StoreWorker {
         if is_unsynced.is_none()
             && let Some(Begin::GoOn { after_power_cut: Some(id) }) = next.after_commits
         {
-            match self.set_commits_aside(id) {
+            match self.copy_once(mark, (id, "state"), |worker| worker.set_commits_aside(id)) {
                 // The service could not have continued with that state either.
                 Err(error) if error.is_loss() => {
                     tracing::warn!(instance = %self.site.instance, %error, "its last state is not set aside");
@@ -195,13 +232,19 @@ impl StoreWorker {
     pub fn adopt_after_reboot(&mut self, epoch: Epoch, next: NextVersion, replays_log: bool) {
         let service = self.site.service.clone();
         let mark = EpochMarker::read(&service).ok().flatten();
-        // The capture reports a folder that is missing, or that is still of an earlier boot.
-        if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power())
-            && let Ok(Some(begin)) = self.resume_after_power_cut(&mark, next)
-        {
+        if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
             self.replays_log = replays_log;
-            let _ = start::begin(self, &service, &mark.state, epoch, begin);
+            let begun = self.resume_after_power_cut(&mark, next).and_then(|begin| {
+                begin
+                    .map(|begin| start::begin(self, &service, &mark.state, epoch, begin))
+                    .transpose()
+            });
             self.replays_log = false;
+
+            // The capture reports a folder that is missing, or that is still of an earlier boot.
+            if let Err(error) = begun {
+                tracing::warn!(instance = %self.site.instance, %error, "its state folder cannot be recovered");
+            }
         }
         // The confirmation of the stop reports a failure.
         let _ = self.sync_ended_run();
