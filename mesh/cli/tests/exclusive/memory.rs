@@ -46,7 +46,12 @@ impl Home {
     /// changes.
     pub(crate) fn replicate(&self, word: &str, line: &str) {
         self.eval(&format!("{line}; word={word}; touch /has-$word"));
-        self.boards[0].json(&["checkpoint", "shell"]);
+        // A board whose disk was full moves its service, which ends a checkpoint that is under way.
+        until("the checkpoint is confirmed", || {
+            let outcome = self.boards[0].try_json(&["checkpoint", "shell"]);
+            assert!(outcome.code == Some(0) || outcome.err.contains("has moved"), "{outcome:?}");
+            outcome.code == Some(0)
+        });
         until("the standby has the word", || {
             let standby = &self.boards[self.board_of(0, "standby")];
             let archive = standby.command(&["export", "shell", "-"]).output().unwrap().stdout;

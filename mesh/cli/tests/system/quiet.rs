@@ -46,7 +46,10 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     let guest = Board::joined(&founder, "guest");
     until("the guest is up", || founder.peer_state(&guest.id()) == Some("up".into()));
     let history = founder.home.join(".hedgerow-events");
-    until("that is written", || fs::read_to_string(&history).unwrap().contains("guest is up"));
+    // The event of an order can come later than the events after it.
+    for event in ["guest is up", "web was stopped"] {
+        until("that is written", || fs::read_to_string(&history).unwrap().contains(event));
+    }
     founder.crash();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
