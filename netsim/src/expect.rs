@@ -1,5 +1,6 @@
 //! The expectations of scenarios. They are checked against the answers of boards and the real state of the simulation.
 
+use hedgerow_core::interface::reason::Reason;
 use std::collections::BTreeSet;
 
 use hedgerow_core::base::id::NodeId;
@@ -395,8 +396,11 @@ fn drained(evidence: &Evidence, nodes: &[BoardIndex]) -> Result<(), String> {
 }
 
 fn isolated(evidence: &Evidence, node: BoardIndex) -> Result<(), String> {
-    let view = format!("{:?}", evidence.view(node)?.view);
-    if view == "Isolated" { Ok(()) } else { Err(format!("n{node} says {view}")) }
+    let status = evidence.view(node)?;
+    let view = format!("{:?}", status.view);
+    // Each board is isolated for a moment after its start, but gives no reason for that.
+    let has_reason = status.view_why != Reason::Nothing;
+    if view == "Isolated" && has_reason { Ok(()) } else { Err(format!("n{node} says {view}")) }
 }
 
 /// The instances that a name means: all of a service, or one such as `web.2`. Without a name, all.
