@@ -7,10 +7,10 @@ use std::{fs, io};
 
 use hedgerow_replication::log;
 use hedgerow_replication::vfs::OsVfs;
-use hedgerow_sys::layout::{COPIES, SERVICES};
+use hedgerow_sys::layout::COPIES;
 use hedgerow_volume::volume::Volume;
 
-use crate::aside::{Aside, STORE_REASON};
+use crate::aside::{self, STORE_REASON};
 use crate::folder::identity::is_empty;
 use crate::layout::{INDEX, LogFolder, home};
 use crate::site::unless_missing;
@@ -18,11 +18,9 @@ use crate::site::unless_missing;
 /// The folders of all stores in a data folder, also of those that are set aside.
 pub fn stores(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut all = folders_in(&data.join(COPIES))?;
-    for service in folders_in(&data.join(SERVICES))? {
-        let entries = Aside::of(&service).entries().into_iter();
-        for path in entries.filter(|it| it.note.why.reason == STORE_REASON).map(|it| it.path()) {
-            all.extend(if path.ends_with(COPIES) { folders_in(&path)? } else { vec![path] });
-        }
+    let set_aside = aside::entries(data).into_iter();
+    for path in set_aside.filter(|it| it.note.why.reason == STORE_REASON).map(|it| it.path()) {
+        all.extend(if path.ends_with(COPIES) { folders_in(&path)? } else { vec![path] });
     }
     Ok(all)
 }

@@ -223,3 +223,21 @@ async fn data_that_is_linked_as_a_state_again_is_not_pruned() {
     assert!(entries(&home.0)[0].remove().is_err());
     assert!(former.exists());
 }
+
+#[tokio::test]
+async fn a_downgrade_finds_the_store_of_a_removed_service() {
+    let home = Home::new();
+    let (_workers, queue) = stores(&home);
+    begin(&queue, &home.service(), 1, FRESH).await;
+    fs::write(home.state().join("orders"), "one").unwrap();
+    captured(&queue, &home.service(), id(1, 1)).await.unwrap();
+    on(&queue, |worker| {
+        let why = worker.site.why_states([id(1, 1)].into_iter(), "of a removed service");
+        worker.site.take_store(worker.site.folder(), why).unwrap();
+    })
+    .await;
+    fs::remove_dir_all(home.service()).unwrap();
+
+    let store = entries(&home.0)[0].path().join("shop.0");
+    assert!(crate::downgrade::stores(&home.0).unwrap().contains(&store));
+}
