@@ -1,6 +1,7 @@
 //! A volume on simulated or real disks, and the comparison of its folder with a model.
 
 mod costs;
+mod downgrade;
 mod histories;
 pub(crate) mod real;
 
