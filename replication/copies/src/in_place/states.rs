@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_volume::Error;
-use hedgerow_volume::state::{ROOT, View as _};
+use hedgerow_volume::state::{Editor, ROOT, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::Slot;
 
@@ -84,6 +84,29 @@ impl InPlace<'_> {
                 self.catch_up()?;
             }
         }
+    }
+
+    /// The state `root` without the files that have a damaged chunk.
+    pub(crate) fn intact_part(&mut self, root: &Root) -> Result<Root> {
+        let mut damaged = BTreeSet::new();
+        for_each_batch(root, |slots| {
+            for slot in slots {
+                if damaged.contains(&slot.number) {
+                    continue;
+                }
+                match self.read_slots(root, &[slot]) {
+                    Err(error) if error.is_loss() => _ = damaged.insert(slot.number),
+                    read => _ = read?,
+                }
+            }
+            Ok(())
+        })?;
+
+        let mut part = Editor::new(self.volume()?.trees(), root)?;
+        for link in damaged.into_iter().flat_map(|number| root.links(number)) {
+            part.remove(&link?)?;
+        }
+        Ok(part.finish()?)
     }
 
     /// Reads a state, and drops it if it is damaged. The head may have the same damage, so the folder is read again.

@@ -6,6 +6,7 @@ use super::undo::version;
 use super::*;
 use crate::folder::run_note::RUN_NOTE;
 use crate::folder::{EpochMarker, links};
+use crate::layout::INDEX;
 use crate::queue::{Queue, StoreWorkers};
 use crate::worker::undo::{self, NextVersion};
 
@@ -237,5 +238,40 @@ async fn edits_after_a_restore_by_an_earlier_release_are_set_aside_once_for_all_
         let mark = EpochMarker::read(&board.home.service()).unwrap().unwrap();
         on(&board.queue, move |it| it.before_return_to_commit(&mark, id(3, 1))).await.unwrap();
         assert_eq!(set_aside(&board.home, "unsent").len(), entries);
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_file_in_the_last_commit_of_an_unknown_run_costs_no_other_file() {
+    let board = Board::after_run(true).await;
+    let (photo, bytes) = (board.home.state().join("photo"), random_bytes(1, 4096));
+    fs::write(&photo, &bytes).unwrap();
+    board.write("stored");
+    on(&board.queue, |it| it.storage.in_place().adopt_state_folder("state")).await.unwrap();
+    captured(&board.queue, &board.home.service(), id(3, 2)).await.unwrap();
+    on(&board.queue, |it| it.storage.before_change(Path::new(""))).await.unwrap();
+    fs::write(&photo, "newer").unwrap();
+    board.write("folder");
+    flip_a_bit_of(&bytes, &crate::layout::home(&board.home.0.join("copies/shop.0")).join(INDEX));
+
+    fs::remove_file(board.home.service().join(RUN_NOTE)).unwrap();
+    board.reboot();
+    let after_commits = Some(Begin::GoOn { after_power_cut: Some(id(3, 2)) });
+    let next = NextVersion { after_commits, ..version(2) };
+    assert_eq!(board.start(3, RESUME, next).await, Begun::Ready);
+    assert_eq!(board.read(), "folder");
+    assert_eq!(set_aside(&board.home, "unproven"), ["stored"]);
+    let entries = crate::aside::entries(&board.home.0);
+    assert!(entries.iter().all(|entry| !entry.path().join("photo").exists()));
+}
+
+/// Damages `content` in each file of `folder` that has it.
+fn flip_a_bit_of(content: &[u8], folder: &Path) {
+    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap_or_default();
+        if let Some(at) = bytes.windows(content.len()).position(|window| window == content) {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
     }
 }

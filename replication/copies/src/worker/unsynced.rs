@@ -1,7 +1,8 @@
 //! Decides by the [last run](RunNote) whether a state folder survives a reboot.
 //!
 //! The node decides that by the present version. The two differ if `commit = "standby"` was set or removed in between, or
-//! if the folder was synced after a stop. If the last run is unknown, the data of the other side is set aside.
+//! if the folder was synced after a stop. If the last run is unknown, the service continues with either the folder or the
+//! stored state, and the files of the other one are set aside.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -26,6 +27,13 @@ use crate::in_place::place::copy::Selection;
 use crate::state::ckpt;
 use crate::worker::undo::NextVersion;
 use crate::worker::{StoreWorker, fallback, start};
+
+/// The data that does not continue after a power cut, and whose files are set aside.
+#[derive(Clone, Copy, Hash)]
+enum Replaced {
+    Folder,
+    State,
+}
 
 impl StoreWorker {
     /// The note of the run that has left `mark`. None: release 0.4.0 has started that run, and the journal
@@ -79,7 +87,7 @@ impl StoreWorker {
         if self.run_note(mark).is_some_and(|note| note.began_after.is_none_or(is_of_run)) {
             return Ok(());
         }
-        self.copy_once(mark, (id, "folder"), |worker| worker.set_folder_files_aside(mark, id))
+        self.set_aside_once(mark, id, Replaced::Folder)
     }
 
     fn set_folder_files_aside(
@@ -105,28 +113,37 @@ impl StoreWorker {
     /// that the folder lacks.
     fn set_commits_aside(&mut self, id: CheckpointId) -> Result<(), FolderError> {
         let about = "needed only if the service had `commit = \"standby\"` when the power failed";
-        match self.storage.in_place().kept_root(id)?.filter(|_| self.site.is_live()) {
-            Some(root) => {
-                let head = self.present_root()?;
-                let about = format!("files of state {} that differ, {about}", ckpt(id));
-                let files = Selection { root: &root, without: Some(&head) };
-                self.copy_aside(files, "", Why::new("unproven", about))
+        let Some(root) = self.storage.in_place().kept_root(id)?.filter(|_| self.site.is_live())
+        else {
+            return self.set_state_aside(id, Why::new("unproven", format!("a copy, {about}")));
+        };
+
+        let head = self.present_root()?;
+        let copy = |worker: &mut Self, root: &Root, files: &str| {
+            let why =
+                Why::new("unproven", format!("{files} of state {} that differ, {about}", ckpt(id)));
+            worker.copy_aside(Selection { root, without: Some(&head) }, "", why)
+        };
+        match copy(self, &root, "files") {
+            Err(error) if error.is_loss() => {
+                let intact = self.storage.in_place().intact_part(&root)?;
+                copy(self, &intact, "the undamaged files")
             }
-            None => self.set_state_aside(id, Why::new("unproven", format!("a copy, {about}"))),
+            copied => copied,
         }
     }
 
-    /// Runs `copy`, unless it has succeeded for this state and this side, and no file has changed since. Otherwise a start that
-    /// keeps failing would fill the disk.
-    fn copy_once(
+    /// Makes no second copy for the same state `id` unless a file has changed. Otherwise a start that keeps failing would fill
+    /// the disk.
+    fn set_aside_once(
         &mut self,
         mark: &EpochMarker,
-        (id, side): (CheckpointId, &str),
-        copy: impl FnOnce(&mut Self) -> Result<(), FolderError>,
+        id: CheckpointId,
+        replaced: Replaced,
     ) -> Result<(), FolderError> {
         let found = StateFolder::find(&self.site.service, &mark.state)?;
         let mut digest = DefaultHasher::new();
-        (id.epoch.0, id.seq, side, &mark.boot).hash(&mut digest);
+        (id.epoch.0, id.seq, replaced, &mark.boot).hash(&mut digest);
         let walked = Folder::open(found.path()).and_then(|top| {
             walk::files(&top, Path::new(""), |path, status| {
                 (path, status.len, status.modified).hash(&mut digest);
@@ -136,7 +153,10 @@ impl StoreWorker {
 
         let digest = walked.is_ok().then(|| digest.finish());
         if digest.is_none() || digest != self.copied_digest {
-            copy(self)?;
+            match replaced {
+                Replaced::Folder => self.set_folder_files_aside(mark, id)?,
+                Replaced::State => self.set_commits_aside(id)?,
+            }
             self.copied_digest = digest;
         }
         Ok(())
@@ -183,7 +203,7 @@ impl StoreWorker {
         if is_unsynced.is_none()
             && let Some(Begin::GoOn { after_power_cut: Some(id) }) = next.after_commits
         {
-            match self.copy_once(mark, (id, "state"), |worker| worker.set_commits_aside(id)) {
+            match self.set_aside_once(mark, id, Replaced::State) {
                 // The service could not have continued with that state either.
                 Err(error) if error.is_loss() => {
                     tracing::warn!(instance = %self.site.instance, %error, "its last state is not set aside");
