@@ -1,9 +1,9 @@
 //! The expectations of scenarios. They are checked against the answers of boards and the real state of the simulation.
 
-use hedgerow_core::interface::reason::Reason;
 use std::collections::BTreeSet;
 
 use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::reason::Reason;
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::{Evidence, ServiceEvidence};
