@@ -5,6 +5,7 @@
 //! | has `update = "move"`, and a standby | on the standby |
 //! | has `update = "move"`, and no standby | in place |
 //! | has another image: by a moved tag, another tag or a build | in place, unless it has `update = "move"` and a ready standby |
+//! | has containers, and no board has named the present images | as with another image |
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -55,7 +56,8 @@ pub(super) async fn choose(
 
     let by_move = spec.later.update_by_move;
     let has_new_image = replaces_image(spec, draft);
-    let is_wanted = (by_move || has_new_image)
+    let may_have_new_image = draft.history.is_unknown && spec.containers().is_some();
+    let is_wanted = (by_move || has_new_image || may_have_new_image)
         && run.choices.update != Some(UpdateBy::Restart)
         && spec.later.job.is_none()
         && !replaces_states;
@@ -63,6 +65,16 @@ pub(super) async fn choose(
     let Some(present) = found else { return Ok(Trial::None) };
 
     let runs = present.service_state() == ServiceState::Running;
+    if may_have_new_image && !runs && !by_move {
+        // Its boards may be down, and then the command could not wait for a result.
+        warn_of_no_trial(
+            session,
+            &spec.name,
+            "it does not run, and no board has named its present images",
+        );
+        return Ok(Trial::None);
+    }
+
     let can_move = by_move && runs && present.standby.is_some();
     let changes_state =
         draft.history.current().is_some_and(|old| old.spec.state.is_some() != spec.state.is_some());

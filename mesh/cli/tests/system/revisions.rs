@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use hedgerow_sys::files::RESERVED;
 use hedgerow_testkit::{Board, Outcome, TIMEOUT, finish_within, temp_dir, until};
+use rustix::fs::{CWD, Mode, mkfifoat};
 use serde_json::Value;
 
 use crate::harness::containers::Home;
@@ -189,6 +191,29 @@ pub(crate) fn command(home: &Home, folder: &Path, args: &[&str]) -> Outcome {
     command.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home);
     command.current_dir(folder).args(["-o", "json"]).args(args);
     finish_within(command, "", 4 * TIMEOUT)
+}
+
+#[test]
+fn a_new_image_gets_its_trial_while_the_revisions_cannot_be_read() {
+    let Some(home) = Home::new("sd", "") else { return };
+    let folder = home.dir.path().join("shop");
+    fs::create_dir_all(folder.join("site")).unwrap();
+    for (name, text) in [("compose.yaml", SITE), (".env", "ADMIN=tulip\n"), ("site/big", "")] {
+        fs::write(folder.join(name), text).unwrap();
+    }
+    push(&home, "one");
+    command(&home, &folder, &["run"]).json();
+    home.until(0, "it is protected", |it| it["ready"] == true);
+
+    // The read of a pipe blocks like that of a stalled card.
+    for board in &home.boards {
+        let revisions = board.home.join(format!("{RESERVED}-revisions/shop"));
+        fs::create_dir_all(&revisions).unwrap();
+        mkfifoat(CWD, revisions.join("stalled"), Mode::RUSR).unwrap();
+    }
+    push(&home, "");
+    command(&home, &folder, &["run"]).failure(1, "reverted");
+    until("the old image serves", || home.page(0, "version") == "one");
 }
 
 #[test]
