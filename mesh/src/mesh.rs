@@ -70,6 +70,8 @@ pub use self::limit::Limit;
 pub use self::map::{Entry, Map};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
+#[doc(hidden)]
+pub use self::queue::outboxes_with_backlog;
 pub use self::queue::{Batch, Message, Queue, Receiver};
 use self::resolve::Moves;
 pub use self::resolve::{Resolved, ServiceChange};

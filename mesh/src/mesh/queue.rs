@@ -5,17 +5,18 @@ pub(crate) mod outbox;
 mod sender;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::{fmt, fs, io};
 
 use futures::StreamExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::outbox::Record;
+use self::outbox::{Outbox, Record};
 use self::sender::Sender;
 use super::limit::{QUEUES_MAX, checked_name, value_json};
 use super::{Limit, Mesh, MeshError, NodeId, Requests, Responder};
@@ -92,6 +93,23 @@ impl Mesh {
         };
         Ok(Queue { sender: queues.entry(name).or_insert_with_key(start).clone(), of: PhantomData })
     }
+}
+
+/// The outboxes in this data folder that have unsent messages. No board may run with that folder.
+///
+/// # Errors
+/// An outbox cannot be read.
+#[doc(hidden)]
+pub fn outboxes_with_backlog(home: &Path) -> io::Result<Vec<PathBuf>> {
+    let outboxes = outbox::unless_missing(fs::read_dir(home.join(HOSTED).join(PREFIX)))?;
+    let mut found = Vec::new();
+    for entry in outboxes.into_iter().flatten() {
+        let folder = entry?.path();
+        if Outbox::open(folder.clone())?.pending_bytes() > 0 {
+            found.push(folder);
+        }
+    }
+    Ok(found)
 }
 
 impl<T: Serialize> Queue<T> {

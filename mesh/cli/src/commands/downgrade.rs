@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use hedgerow::mesh::outboxes_with_backlog;
 use hedgerow::net::Home;
 use hedgerow_copies::downgrade::{decompress, is_served, stores};
 
@@ -17,7 +18,7 @@ const NOT_YET: &str =
 /// Decompresses all stores of this board.
 ///
 /// # Errors
-/// The folder has no board, it is in use, or a store cannot be read or written.
+/// The folder has no board, it is in use, a queue has a backlog, or a store cannot be read or written.
 pub(crate) fn downgrade(context: &Context) -> Outcome {
     let (home, shown) = (Home::at(&context.home), context.home.display());
     check_folder(&home)?;
@@ -30,6 +31,7 @@ pub(crate) fn downgrade(context: &Context) -> Outcome {
         failure
     })?;
 
+    check_queues(&home)?;
     let stores = stores(home.path()).map_err(|error| fault("read", home.path(), &error))?;
     if let Some(store) = stores.iter().find(|store| is_served(store)) {
         let service = store.file_stem().unwrap_or_default().display();
@@ -72,4 +74,18 @@ fn check_folder(home: &Home) -> Outcome {
         ));
     }
     Ok(())
+}
+
+/// Release 0.4.0 sends a backlog with lower ids, so its receiver would drop the messages as repeats.
+fn check_queues(home: &Home) -> Outcome {
+    let outboxes =
+        outboxes_with_backlog(home.path()).map_err(|error| fault("read", home.path(), &error))?;
+    let Some(outbox) = outboxes.first() else { return Ok(()) };
+
+    let message = format!(
+        "the outbox {} has unsent messages, which release 0.4.0 could lose. Let its application run until they are sent, or \
+         remove that folder to discard them. {NOT_YET}",
+        outbox.display()
+    );
+    Err(Failure::failed(message))
 }

@@ -61,3 +61,16 @@ fn downgrade_is_refused_while_a_service_still_runs() {
     board.kill();
     board.try_json(&["downgrade"]).fails_with(7, "locked", "notes still runs");
 }
+
+#[test]
+fn downgrade_is_refused_while_a_queue_has_a_backlog() {
+    let mut board = Board::founder(HEDGEROW);
+    board.kill();
+    let outbox = board.home.join("hosted/.queues/readings");
+    fs::create_dir_all(&outbox).unwrap();
+
+    fs::write(outbox.join("1"), "a message\n").unwrap();
+    board.try_json(&["downgrade"]).fails_with(1, "failed", "readings has unsent");
+    fs::write(outbox.join("1"), "").unwrap();
+    assert_eq!(board.json(&["downgrade"])["done"], "prepared");
+}
