@@ -154,10 +154,11 @@ impl InPlace<'_> {
         all.extend(self.own.open.iter().flat_map(|open| open.volume.kept().keys().copied()));
         let listed = self.manifests.store.iter().flat_map(|store| store.states(STATES));
         all.extend(listed.map(|state| state.ckpt));
-        self.catalog.record_losses(&lost, &all, was_full || is_nearly_full(self.site.folder()));
+        let lacks_space = was_full || is_nearly_full(self.site.folder());
+        self.catalog.record_losses(&lost, &all, lacks_space);
 
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
-        let why = if was_full {
+        let why = if lacks_space {
             "states here have given up their space for newer data: free some space"
         } else {
             "states here cannot be read: check the disk, and whether another program changes the files"
