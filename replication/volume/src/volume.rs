@@ -8,6 +8,7 @@
 
 mod collect;
 mod foreign;
+mod hot;
 mod ingest;
 mod offline;
 mod read;

@@ -279,9 +279,10 @@ impl InPlace<'_> {
             self.report_silent_change()?;
         }
 
+        let lacked_space = was_full || self.volume()?.may_lack_hot_copies();
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         Verifier::on_settled(&guard);
-        self.report_dropped_for(lost, was_full);
+        self.report_dropped_for(lost, lacked_space);
         self.end_doubt()
     }
 

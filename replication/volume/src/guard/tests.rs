@@ -147,6 +147,10 @@ fn a_state_at_rest_ends_the_hot_extents_until_the_next_server_changes_them() {
     assert_eq!(hot(&run), 0, "damage there would pass for a write before the reboot");
 
     run.volume.collect().unwrap();
+    run.volume = Volume::open(Arc::new(run.vfs.clone()), run.volume.fs.clone()).unwrap();
+    run.volume.ingest(&guard).unwrap();
+    assert!(!run.volume.may_lack_hot_copies(), "the next scan would pack them again");
+
     run.guard = Guard::start(guard.clone());
     run.write("a", 0..9);
     run.volume.ingest(&guard).unwrap();
@@ -171,11 +175,7 @@ fn a_change_of_any_size_is_saved_and_cools_down_in_a_pause() {
 
 #[test]
 fn an_eviction_costs_only_the_states_that_need_its_files() {
-    let mut run = Run::new(0);
-    let index = hedgerow_replication::vfs::OsVfs::new(run.at("index")).unwrap();
-    run.volume = Volume::open(Arc::new(index), run.volume.fs.clone()).unwrap();
-    run.capture();
-    run.kept.clear();
+    let mut run = Run::with_index_on_disk();
     run.write("a", 0..EXTENT);
     run.write("b", 0..6 * EXTENT);
     run.capture();
@@ -194,6 +194,45 @@ fn an_eviction_costs_only_the_states_that_need_its_files() {
         run.volume.collect().unwrap();
         run.check();
     }
+}
+
+#[test]
+fn an_eviction_of_hot_chunks_costs_no_later_state() {
+    for is_overwritten_first in [false, true] {
+        let mut run = Run::with_index_on_disk();
+        for _ in 0..2 {
+            run.write("a", 0..6 * EXTENT);
+            run.capture();
+        }
+        assert!(!run.volume.may_lack_hot_copies());
+        evict::evict(&run.at("guard"), u64::MAX).unwrap();
+        if is_overwritten_first {
+            run.write("a", 0..9);
+        }
+        let lost = run.capture();
+        assert_eq!(lost.len(), 1 + usize::from(is_overwritten_first));
+        run.kept.retain(|id, _| !lost.contains(id));
+
+        run.write("a", 0..6 * EXTENT);
+        assert_eq!(run.capture(), []);
+        assert!(!run.has_found_damage && !run.volume.may_lack_hot_copies());
+        run.check();
+    }
+}
+
+#[test]
+fn an_eviction_during_a_capture_does_not_cost_its_state() {
+    let mut run = Run::with_index_on_disk();
+    for _ in 0..2 {
+        run.write("a", 0..6 * EXTENT);
+        run.capture();
+    }
+    let id = run.cut();
+    evict::evict(&run.at("guard"), u64::MAX).unwrap();
+    assert!(!run.settle(Some(id)).contains(&id));
+
+    run.write("a", 0..6 * EXTENT);
+    assert_eq!(run.capture(), []);
 }
 
 #[test]
@@ -283,6 +322,16 @@ impl Run {
             removed: None,
         };
         run.capture();
+        run
+    }
+
+    /// An eviction needs real files.
+    fn with_index_on_disk() -> Self {
+        let mut run = Self::new(0);
+        let index = hedgerow_replication::vfs::OsVfs::new(run.at("index")).unwrap();
+        run.volume = Volume::open(Arc::new(index), run.volume.fs.clone()).unwrap();
+        run.capture();
+        run.kept.clear();
         run
     }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::log::Touched;
 
-use super::ingest::COMPLETE;
+use super::hot::Copies;
 use super::{Chunk, Volume};
 use crate::Result;
 use crate::fold::changes;
@@ -62,7 +62,8 @@ impl Volume {
                 let is_damaged = match (live.hot.get(&extent.key())?, old) {
                     (None, _) => may_be_damage && bytes.start < guarded_bytes,
                     (Some(mark), Some(id)) if !self.packs.has(&id)? => {
-                        mark == COMPLETE && self.is_kept(&Chunk::new(number, node, index, id))?
+                        mark == Copies::Complete.row()
+                            && self.is_kept(&Chunk::new(number, node, index, id))?
                     }
                     _ => {
                         let gaps = written.as_ref().map(|it| it.unchanged(inode, bytes));

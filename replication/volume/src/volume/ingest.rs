@@ -5,14 +5,13 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use hedgerow_replication::{ChunkId, CkptId};
+use hedgerow_replication::CkptId;
 
+use super::hot::{Copies, pack_hot};
 use super::{Slot, Volume};
 use crate::Result;
-use crate::fold::{STAGE_RESERVE_BYTES, changes};
-use crate::fs::Fs;
+use crate::fold::changes;
 use crate::guard::{self, EXTENT, Extent, Generation, evict};
-use crate::packs::Packs;
 use crate::scan::Inodes;
 use crate::state::{CHUNK, Number, chunk_id};
 use crate::tree::Keys;
@@ -26,7 +25,7 @@ impl Volume {
     pub fn ingest(&mut self, guard: &Path) -> Result<()> {
         self.check_open()?;
         let mut hot = self.trees.edit(&self.record.live.hot);
-        let mut ingested = BTreeMap::new();
+        let (mut ingested, settled) = (BTreeMap::new(), guard::settled(guard));
         for number in guard::generations(guard)? {
             let offset = self.record.live.ingested.get(&number).copied().unwrap_or(0);
             let Some(mut generation) = Generation::open(guard, number, offset)? else { continue };
@@ -44,27 +43,20 @@ impl Volume {
                     let why = "the data from before the update must be copied back";
                     return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
                 }
+                let has_ended = (number, generation.offset) <= settled;
+                if has_ended {
+                    continue;
+                }
+
                 // A second save has newer bytes, so it cannot complete the first one.
                 if !(saved.is_empty() || is_complete) || hot.get(&extent.key())?.is_none() {
-                    hot.put(&extent.key(), if is_complete { COMPLETE } else { &[] })?;
+                    let copies = if is_complete { Copies::Complete } else { Copies::Incomplete };
+                    hot.put(&extent.key(), copies.row())?;
                 }
             }
             ingested.insert(number, generation.offset);
         }
         (self.record.live.hot, self.record.live.ingested) = (hot.root()?, ingested);
-        Ok(())
-    }
-
-    /// Notes that the packs may lack chunks of any hot extent.
-    pub(super) fn mark_incomplete(&mut self) -> Result<()> {
-        let mut hot = self.trees.edit(&self.record.live.hot);
-        for row in self.record.live.hot.range(Keys::all()) {
-            let (key, mark) = row?;
-            if mark == COMPLETE {
-                hot.put(&key, &[])?;
-            }
-        }
-        self.record.live.hot = hot.root()?;
         Ok(())
     }
 
@@ -190,16 +182,6 @@ impl Volume {
     }
 }
 
-/// A full disk must not stop new states. A state that misses this chunk is found lost once the chunk is overwritten.
-/// Returns whether the packs have the chunk.
-pub(super) fn pack_hot(packs: &mut Packs, fs: &dyn Fs, id: &ChunkId, bytes: &[u8]) -> Result<bool> {
-    if fs.free_bytes()? < STAGE_RESERVE_BYTES {
-        Ok(false)
-    } else {
-        packs.put(id, bytes).map(|()| true)
-    }
-}
-
 /// The first generation with a record behind `seen`.
 fn first_needed(guard: &Path, all: &[u64], seen: (u64, u64)) -> Result<Option<u64>> {
     for &number in all.iter().filter(|number| **number >= seen.0) {
@@ -230,7 +212,5 @@ pub(super) fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool
     Ok((!all.is_empty()).then_some((extents, has_gap)))
 }
 
-/// The row of a hot extent whose chunks have all gone into the packs.
-pub(super) const COMPLETE: &[u8] = &[1];
 const CHECK_CHUNKS: usize = 256;
 const HOT_LIST_MAX: usize = 1 << 17;

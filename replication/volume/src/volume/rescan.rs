@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_replication::{ChunkId, CkptId};
 
-use super::ingest::pack_hot;
+use super::hot::pack_hot;
 use super::{Chunk, LABEL_BYTES_MAX, Slot, Volume, file};
 use crate::fold::{Change, changes};
 use crate::fs::Area;
-use crate::guard::{self, EXTENT, Extent};
+use crate::guard::{self, EXTENT, Extent, evict};
 use crate::scan::{Inodes, Scan, note_changes, scan};
 use crate::state::{self, Node, Number, View};
 use crate::tree::Root;
@@ -34,6 +34,8 @@ pub struct Rescanned {
 pub(super) struct Draft {
     pub(super) state: Root,
     pub(super) inodes: Root,
+    /// What the scans since the head have [packed again](Volume::refill_hot).
+    pub(super) refilled_bytes: u64,
     is_open: bool,
     /// The folder of the guard, with the generation and offset of its end.
     guard: Option<(PathBuf, (u64, u64))>,
@@ -63,6 +65,11 @@ impl Volume {
             self.abort()?;
         }
         guard.map_or(Ok(()), |guard| self.ingest(guard))?;
+        let is_first_scan = self.record.live.draft.is_none();
+        if is_first_scan && guard.map_or(Ok(false), evict::is_marked)? {
+            self.mark_incomplete()?;
+        }
+
         // A replaced file goes to limbo under its number, so its successor needs another one.
         let by_name = options.by_name && !guard.map_or(Ok(false), guard::has_links)?;
         let (state, inodes) = match &self.record.live.draft {
@@ -89,10 +96,16 @@ impl Volume {
         if has_skipped.get() {
             self.mark_incomplete()?;
         }
-        let live = &mut self.record.live;
-        let end = live.ingested.last_key_value().map_or((0, 0), |(number, end)| (*number, *end));
+
+        let end = self.ingested().unwrap_or_default();
         let (guard, is_open) = (guard.map(|it| (it.to_owned(), end)), options.is_open);
-        live.draft = Some(Draft { state: found.state, inodes: found.inodes, is_open, guard });
+        let refilled_bytes = self.record.live.draft.as_ref().map_or(0, |it| it.refilled_bytes);
+        let mut draft =
+            Draft { state: found.state, inodes: found.inodes, refilled_bytes, is_open, guard };
+        if draft.guard.is_some() {
+            self.refill_hot(&mut draft)?;
+        }
+        self.record.live.draft = Some(draft);
         Ok(Rescanned { read_bytes: found.read_bytes, lost: Vec::new() })
     }
 
@@ -116,13 +129,14 @@ impl Volume {
         let old = self.head_or_empty()?;
         let unchanged =
             || Draft { state: old.clone(), inodes: self.record.inodes.clone(), ..Draft::default() };
-        let draft = self.record.live.draft.clone().unwrap_or_else(unchanged);
+        let mut draft = self.record.live.draft.clone().unwrap_or_else(unchanged);
         if draft.is_open || label.len() > LABEL_BYTES_MAX {
             let why =
                 format!("a head needs a closed scan, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
         let mut lost = self.preserve(&old, &draft)?;
+        self.complete_refill()?;
         let mut record = self.record.clone();
         record.kept.retain(|id, _| !lost.contains(id));
         record.samples = self.resample(&old, &draft.state)?;
@@ -143,13 +157,15 @@ impl Volume {
         } else if draft.guard.is_some() && record.live.at_cut.is_empty() {
             record.live.at_cut = old;
         }
-        (record.head, record.inodes) = (draft.state, draft.inodes);
+        (record.head, record.inodes) = (draft.state.clone(), draft.inodes.clone());
         (record.label, record.live.draft) = (label.to_vec(), None);
         self.commit(record)?;
         // The rest is tried again later. Its error must not hide what was kept and lost.
-        if let Some((guard, seen)) = &draft.guard {
-            let _ = self.trim_guard(guard, *seen, keep.is_some());
-            let _ = self.drop_evicted(guard, &mut lost);
+        if let Some((guard, seen)) = draft.guard.take() {
+            let _ = self.trim_guard(&guard, seen, keep.is_some());
+            let _ = self.drop_evicted(&guard, &mut lost);
+            // An eviction may have come after the first scan.
+            let _ = self.refill_hot(&mut draft).and_then(|()| self.complete_refill());
         }
         if !lost.is_empty() {
             let _ = self.sweep_limbo();

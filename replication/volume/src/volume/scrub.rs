@@ -7,7 +7,7 @@ mod tests;
 
 use hedgerow_replication::{ChunkId, CkptId};
 
-use super::ingest::pack_hot;
+use super::hot::pack_hot;
 use super::read::Files;
 use super::{Chunk, Slot, Volume, file, file_spot, spot};
 use crate::scan::Inodes;
