@@ -18,7 +18,7 @@ use crate::volume::{Slot, Volume};
 
 #[test]
 fn kept_states_survive_random_guarded_changes() {
-    for seed in hedgerow_testkit::seeds(6) {
+    for seed in hedgerow_testkit::seeds(60) {
         println!("seed {seed}");
         let mut run = Run::new(seed);
         (0..60).for_each(|_| run.step());

@@ -157,6 +157,13 @@ impl Volume {
     ) -> Result<()> {
         let inodes = Inodes::new(&self.trees, &self.record.inodes);
         guard::remove_links(guard, |inode| Ok(inodes.number(inode)?.is_none()))?;
+
+        // A failed capture or a restart makes a cut that has no state. If a file was shorter at that cut, only the older
+        // generations show that its end has changed since the last state.
+        if !is_cut && self.record.live.at_cut != *self.head() {
+            return Ok(());
+        }
+
         let (all, (mut first, offset)) = (guard::generations(guard)?, seen);
         if let Some(newest) = all.last().filter(|newest| is_cut && **newest > first) {
             first = first_needed(guard, &all, (first, offset))?.unwrap_or(*newest);
