@@ -66,6 +66,11 @@ impl Home {
         folder::fault(&self.path().join(SERVICES).join(service), log)
     }
 
+    /// A link to another disk that a service here does not use, for its operator.
+    pub(crate) fn unused_link(&self, service: &str) -> Option<String> {
+        folder::unused_link(&self.path().join(SERVICES).join(service))
+    }
+
     /// The containers of a service here that need long for their first health check, for its operator.
     #[cfg(feature = "containers")]
     pub(crate) fn late_containers(&self, service: &str) -> Vec<String> {

@@ -29,7 +29,7 @@ use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_sys::clock;
 
-pub use self::diagnosis::{can_hold, describe, fault};
+pub use self::diagnosis::{can_hold, describe, fault, unused_link};
 use crate::error::{FolderError, failed};
 use crate::folder::identity::{FolderMatch, StateFolder, is_empty};
 use crate::folder::legacy::is_own_link;

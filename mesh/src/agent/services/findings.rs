@@ -278,6 +278,7 @@ impl Client {
         all.extend(undo.map(|it| it.text(self.terms.hedgerow, view.service())).map(notice(UNDO)));
         all.extend(self.unmet_settings(view).map(notice("other-settings")));
         all.extend(home.and_then(|it| it.fault_of_state(name)).map(problem("state-folder")));
+        all.extend(home.and_then(|it| it.unused_link(name)).map(notice("unused-link")));
         all.extend(self.services.unshared_paths.remark(name).filter(|_| runs_here));
         let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));

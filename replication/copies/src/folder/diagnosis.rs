@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
 
@@ -74,6 +75,20 @@ pub fn fault(service: &Path, log: LogFolder) -> Option<String> {
         return None;
     }
     misplaced(service, &mark.state)
+}
+
+/// Names a link `state` in the folder of containers, which do not use it. The manual of release 0.4.0 advises that link.
+#[doc(hidden)]
+pub fn unused_link(service: &Path) -> Option<String> {
+    let link = service.join("state");
+    let is_unused = link.is_symlink() && EpochMarker::read(service).ok()??.state == VOLUMES;
+    is_unused.then(|| {
+        format!(
+            "its containers do not use the link {}. To keep their data on another disk, stop the service, move its folder \
+             `{VOLUMES}` there, and link that one instead",
+            link.display()
+        )
+    })
 }
 
 /// Whether the folder below the mount of a file server is known to be empty.

@@ -92,3 +92,15 @@ fn a_second_project_cannot_have_the_external_volume_of_the_first() {
     finish(shells.command_run("second", &["--resume"]), "").json();
     assert_eq!(shells.inside("second", "cat /data/file").trim(), "own");
 }
+
+#[test]
+fn status_names_a_link_that_containers_do_not_use() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    shells.try_run("gallery", &[("one", "'named:/data'", "")], &[]).json();
+    let notices = || shells.boards[0].status().unwrap()["notices"].to_string();
+    assert!(!notices().contains("unused-link"));
+
+    let link = shells.boards[0].home.join("services/gallery/state");
+    std::os::unix::fs::symlink(shells.folder("usb"), &link).unwrap();
+    until("status names the link", || notices().contains(link.to_str().unwrap()));
+}
