@@ -255,7 +255,16 @@ impl Filesystem for Requests {
     }
 
     fn open(&self, request: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        if self.0.opened.kernel_opens() {
+            // After this answer, the kernel sends no further open and no release.
+            return reply.error(fuser::Errno::ENOSYS);
+        }
+
         let access_mode = access_mode(flags);
+        if access_mode == AccessMode::Read {
+            self.0.open_rate.count_open();
+        }
+
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
         let is_flush = self.0.pages.is_flush(request.pid());
         let flags = if is_flush { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
@@ -288,14 +297,15 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         size: u32,
-        _: OpenFlags,
+        flags: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let (file, evicts) = match self.0.opened.begin_read(id.0) {
-            Ok(found) => found,
+        let file = match self.0.file(id.0, AccessMode::Read) {
+            Ok((file, _)) => file,
             Err(error) => return reply.error(errno(error)),
         };
+        let evicts = self.0.opened.begin_read(id.0, access_mode(flags));
 
         let answer = |read: rustix::io::Result<&[u8]>| match read {
             Ok(bytes) => reply.data(bytes),
@@ -318,11 +328,15 @@ impl Filesystem for Requests {
         offset: u64,
         bytes: &[u8],
         flags: WriteFlags,
-        _: OpenFlags,
+        open_flags: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        Write { id: id.0, offset, caller: caller(request), flags }.serve(&self.0, bytes, reply);
+        // The pages of a mapping come without the flags of their file.
+        let is_write_only = access_mode(open_flags) == AccessMode::Write;
+        let access = if is_write_only { AccessMode::Write } else { AccessMode::ReadWrite };
+        let write = Write { id: id.0, offset, caller: caller(request), flags, access };
+        write.serve(&self.0, bytes, reply);
     }
 
     fn fallocate(
@@ -336,7 +350,7 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let (mode, caller) = (mode.cast_unsigned(), caller(request));
-        let (file, size) = match self.0.opened.file_and_size(id.0) {
+        let (file, size) = match self.0.file(id.0, AccessMode::Write) {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
         };
@@ -366,15 +380,16 @@ impl Filesystem for Requests {
             _ => return reply.error(errno(Errno::NXIO)),
         };
 
-        match self.0.opened.seek(id.0, to) {
+        let file = self.0.file(id.0, AccessMode::Read);
+        match file.and_then(|(file, _)| self.0.opened.seek(id.0, &file, to)) {
             Ok(offset) => reply.offset(offset.cast_signed()),
             Err(error) => reply.error(errno(error)),
         }
     }
 
     fn fsync(&self, _: &Request, id: INodeNo, _: FileHandle, only_data: bool, reply: ReplyEmpty) {
-        match self.0.opened.file(id.0) {
-            Ok(file) => syncs::fsync(&self.0, id.0, file, only_data, reply),
+        match self.0.file(id.0, AccessMode::Read) {
+            Ok((file, _)) => syncs::fsync(&self.0, id.0, file, only_data, reply),
             Err(error) => reply.error(errno(error)),
         }
     }

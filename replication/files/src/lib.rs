@@ -12,6 +12,7 @@
 //! | one for each connection | `control`; the follower's thread completes the acknowledged fsyncs |
 //! | ticker | notifies the follower of changes that no fsync has flushed (`journal`) |
 //! | pages | makes the kernel write back the dirty `pages` of memory mappings, and drop those of uploads |
+//! | closes | learns of closed files when the kernel opens them alone (`kernel_opens`) |
 //! | writeback | syncs what the service does not sync (`writeback`) |
 //!
 //! The lock of the tree orders all changes and their records. Reads of content, syncs and acknowledgements do not take
@@ -20,10 +21,12 @@
 mod cache;
 mod clean;
 mod control;
+mod detached;
 #[doc(hidden)]
 pub mod direct;
 mod fuse;
 mod journal;
+mod kernel_opens;
 mod mount;
 mod nodes;
 mod opened;

@@ -1,6 +1,9 @@
 //! The files and folders that the service has open. Each lock here is held only for one table lookup.
+//!
+//! If the [kernel opens files alone](crate::kernel_opens), a file has one handle from a write until a writer closes it. The
+//! descriptors without a handle are a cache.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +25,9 @@ struct Files {
     mappable: HashMap<u64, u32>,
     /// The appended bytes that are cached twice.
     appended: HashMap<u64, Range<u64>>,
+    kernel_opens: bool,
+    /// The files that may have no handle, oldest first.
+    cached: VecDeque<u64>,
 }
 
 struct Open {
@@ -35,6 +41,8 @@ struct Open {
     failure: Option<Errno>,
     /// Whether the last close drops the backing pages: the file was read, and nobody has opened it to write.
     evicts: bool,
+    /// Whether [`Files::cached`] lists it.
+    is_cached: bool,
 }
 
 /// The access mode of an open file. The discriminant is the file handle that the kernel gets.
@@ -45,36 +53,97 @@ pub(crate) enum AccessMode {
     ReadWrite,
 }
 
+impl Files {
+    /// Counts one more handle. None: the file has no suitable descriptor.
+    fn share(&mut self, id: u64, access: AccessMode) -> Option<&Open> {
+        let fits = |open: &&mut Open| open.writable || access == AccessMode::Read;
+        let open = self.by_id.get_mut(&id).filter(fits)?;
+
+        if !self.kernel_opens {
+            open.handles += 1;
+        } else if access != AccessMode::Read {
+            open.handles = 1;
+        }
+        if access == AccessMode::ReadWrite {
+            let count = self.mappable.entry(id).or_default();
+            *count = count.saturating_add(1);
+        }
+        Some(open)
+    }
+
+    /// Lets [`Files::trim_cache`] close a descriptor.
+    fn cache(&mut self, id: u64) {
+        if let Some(open) = self.by_id.get_mut(&id).filter(|open| !open.is_cached) {
+            open.is_cached = true;
+            self.cached.push_back(id);
+        }
+    }
+
+    /// Takes the oldest descriptors that nothing needs. A failed sync must be remembered while the kernel knows its file.
+    fn trim_cache(&mut self) -> Vec<Open> {
+        let mut closed = Vec::new();
+        for id in self.cached.drain(..self.cached.len().saturating_sub(CACHED_MAX)) {
+            let Some(open) = self.by_id.get_mut(&id) else { continue };
+            open.is_cached = false;
+            if open.handles == 0 && open.failure.is_none() {
+                closed.extend(self.by_id.remove(&id));
+            }
+        }
+        closed
+    }
+}
+
+impl Open {
+    fn has_writer(&self) -> bool {
+        self.writable && self.handles > 0
+    }
+
+    /// Call this without the lock: closing a removed file frees its blocks, which takes time.
+    fn close(self) {
+        if self.evicts {
+            cache::evict(&self.fd, cache::WHOLE_FILE);
+        }
+    }
+}
+
 impl Opened {
     /// Counts one more handle, if the file has a suitable descriptor.
     pub(crate) fn share(&self, id: u64, access: AccessMode) -> bool {
-        let files = &mut *lock(&self.0);
-        let fits = |open: &&mut Open| open.writable || access == AccessMode::Read;
-        let Some(open) = files.by_id.get_mut(&id).filter(fits) else { return false };
+        lock(&self.0).share(id, access).is_some()
+    }
 
-        open.handles += 1;
-        if access == AccessMode::ReadWrite {
-            *files.mappable.entry(id).or_default() += 1;
-        }
-        true
+    /// The descriptor and the size for a request. None: the file has no suitable descriptor.
+    pub(crate) fn for_request(&self, id: u64, access: AccessMode) -> Option<(Arc<OwnedFd>, u64)> {
+        let files = &mut *lock(&self.0);
+        let open = if files.kernel_opens { files.share(id, access) } else { files.by_id.get(&id) };
+        open.map(|open| (open.fd.clone(), open.size))
     }
 
     /// Counts one more handle. The existing handles of the file also use `fd` from now on.
     pub(crate) fn insert(&self, id: u64, access: AccessMode, fd: Arc<OwnedFd>, size: u64) {
-        let files = &mut *lock(&self.0);
-        let before = files.by_id.get(&id);
-        let handles = before.map_or(0, |open| open.handles) + 1;
-        let failure = before.and_then(|open| open.failure);
+        let mut files = lock(&self.0);
+        let closed = files.trim_cache();
 
+        let before = files.by_id.get(&id);
+        let (handles, failure, is_cached) =
+            before.map_or((0, None, false), |open| (open.handles, open.failure, open.is_cached));
         let writable = access != AccessMode::Read;
-        files.by_id.insert(id, Open { fd, writable, handles, size, failure, evicts: false });
-        if access == AccessMode::ReadWrite {
-            *files.mappable.entry(id).or_default() += 1;
+        let open = Open { fd, writable, handles, size, failure, evicts: false, is_cached };
+        files.by_id.insert(id, open);
+        if files.share(id, access).is_some_and(|open| open.handles == 0) {
+            files.cache(id);
         }
+
+        drop(files);
+        closed.into_iter().for_each(Open::close);
     }
 
     pub(crate) fn release(&self, id: u64, mappable: bool) {
         let mut files = lock(&self.0);
+        if files.kernel_opens {
+            return;
+        }
+
         if mappable && let Some(count) = files.mappable.get_mut(&id) {
             *count -= 1;
             if *count == 0 {
@@ -86,19 +155,40 @@ impl Opened {
         open.handles -= 1;
         let closed = if open.handles == 0 { files.by_id.remove(&id) } else { None };
 
-        // Closing a removed file frees its blocks, which takes time.
         drop(files);
-        if let Some(open) = closed.filter(|open| open.evicts) {
-            cache::evict(&open.fd, cache::WHOLE_FILE);
-        }
+        closed.into_iter().for_each(Open::close);
     }
 
-    /// Returns the descriptor for a read, and whether its pages should be dropped afterwards.
-    pub(crate) fn begin_read(&self, id: u64) -> Result<(Arc<OwnedFd>, bool)> {
+    /// From now on, the handles are not counted.
+    pub(crate) fn leave_opens_to_kernel(&self) {
+        lock(&self.0).kernel_opens = true;
+    }
+
+    pub(crate) fn kernel_opens(&self) -> bool {
+        lock(&self.0).kernel_opens
+    }
+
+    /// Replaces [`Opened::release`] if the kernel opens files alone. It closes nothing, so a detached thread may call it.
+    pub(crate) fn on_writer_closed(&self, id: u64) {
         let mut files = lock(&self.0);
-        let open = files.by_id.get_mut(&id).ok_or(Errno::BADF)?;
-        open.evicts = !open.writable;
-        Ok((open.fd.clone(), open.evicts))
+        files.mappable.remove(&id);
+        files.by_id.entry(id).and_modify(|open| open.handles = 0);
+        files.cache(id);
+    }
+
+    /// Takes the cached descriptor of a file that the kernel has forgotten.
+    pub(crate) fn forget(&self, id: u64) -> Option<Arc<OwnedFd>> {
+        let mut files = lock(&self.0);
+        files.mappable.remove(&id);
+        files.by_id.remove(&id).map(|open| open.fd)
+    }
+
+    /// Notes a read, and returns whether its backing pages should be dropped afterwards.
+    pub(crate) fn begin_read(&self, id: u64, access: AccessMode) -> bool {
+        let mut files = lock(&self.0);
+        let Some(open) = files.by_id.get_mut(&id) else { return false };
+        open.evicts = access == AccessMode::Read && !open.has_writer();
+        open.evicts
     }
 
     pub(crate) fn note_append(&self, id: u64, range: Range<u64>) {
@@ -130,7 +220,7 @@ impl Opened {
     }
 
     pub(crate) fn writable(&self, id: u64) -> Option<Arc<OwnedFd>> {
-        lock(&self.0).by_id.get(&id).filter(|open| open.writable).map(|open| open.fd.clone())
+        lock(&self.0).by_id.get(&id).filter(|open| open.has_writer()).map(|open| open.fd.clone())
     }
 
     /// The handles of the file use this empty, writable file from now on.
@@ -160,8 +250,7 @@ impl Opened {
     }
 
     /// Finds the next data or hole.
-    pub(crate) fn seek(&self, id: u64, to: SeekFrom) -> Result<u64> {
-        let file = self.file(id)?;
+    pub(crate) fn seek(&self, id: u64, file: &OwnedFd, to: SeekFrom) -> Result<u64> {
         if !self.is_mappable(id) {
             return rustix::fs::seek(file, to);
         }
@@ -176,7 +265,12 @@ impl Opened {
     }
 
     fn is_mappable(&self, id: u64) -> bool {
-        lock(&self.0).mappable.contains_key(&id)
+        let files = lock(&self.0);
+        files.kernel_opens || files.mappable.contains_key(&id)
+    }
+
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        lock(&self.0).by_id.keys().copied().collect()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -184,11 +278,14 @@ impl Opened {
     }
 
     pub(crate) fn any_mappable(&self) -> bool {
-        !lock(&self.0).mappable.is_empty()
+        let files = lock(&self.0);
+        files.kernel_opens || !files.mappable.is_empty()
     }
 
-    pub(crate) fn mappable(&self) -> Vec<u64> {
-        lock(&self.0).mappable.keys().copied().collect()
+    /// None: any file may be mapped.
+    pub(crate) fn mappable(&self) -> Option<BTreeSet<u64>> {
+        let files = lock(&self.0);
+        (!files.kernel_opens).then(|| files.mappable.keys().copied().collect())
     }
 }
 
@@ -232,6 +329,8 @@ pub(crate) fn read_at(fd: &OwnedFd, offset: u64, into: &mut [u8]) -> Result<usiz
     Ok(done)
 }
 
+/// How many descriptors stay open without a handle.
+const CACHED_MAX: usize = 128;
 /// Further files stay cached twice.
 const APPENDED_FILES_MAX: usize = 4096;
 
@@ -251,5 +350,22 @@ mod tests {
         opened.release(2, false);
         opened.insert(2, AccessMode::Write, fd, 0);
         assert_eq!(opened.record_sync(2, Ok(())), Ok(()));
+    }
+
+    #[test]
+    fn the_cache_keeps_a_written_file_and_a_failed_sync() {
+        let (opened, fd) =
+            (Opened::default(), Arc::new(OwnedFd::from(tempfile::tempfile().unwrap())));
+        opened.leave_opens_to_kernel();
+        for id in [2, 3, 4] {
+            opened.insert(id, AccessMode::Write, fd.clone(), 0);
+        }
+        opened.record_sync(3, Err(Errno::IO)).unwrap_err();
+        [3, 4].into_iter().for_each(|id| opened.on_writer_closed(id));
+
+        (10..1000).for_each(|id| opened.insert(id, AccessMode::Read, fd.clone(), 0));
+        assert_eq!([2, 3, 4].map(|id| opened.file(id).is_ok()), [true, true, false]);
+        assert_eq!(opened.record_sync(3, Ok(())), Err(Errno::IO));
+        assert!(opened.count() <= CACHED_MAX + 3);
     }
 }

@@ -6,21 +6,22 @@
 //! kernels, the close blocks while an fsync or a write of the file waits for the agent. So the thread skips such a file,
 //! and each wait for this thread has a timeout.
 //!
-//! Only this thread may use the mount, so it also drops appended pages from the [cache] of the mount.
+//! This thread may use the mount, so it also drops appended pages from the [cache] of the mount.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::thread;
+use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
+use hedgerow_replication::capture::shared_mappings;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{Mode, OFlags};
-use rustix::thread::{UnshareFlags, gettid, unshare_unsafe};
+use rustix::thread::gettid;
 
 use crate::server::Server;
 use crate::{cache, lock};
@@ -64,37 +65,8 @@ impl Pages {
     }
 }
 
-/// The flusher thread, while it waits for `begin`.
-pub(crate) struct Flusher(mpsc::SyncSender<(Arc<Server>, PathBuf, Duration)>);
-
-impl Flusher {
-    /// Call this before `/dev/fuse` is opened.
-    ///
-    /// The thread gets its own descriptor table. If the process is killed while the thread waits for a worker, the
-    /// thread stays blocked until `/dev/fuse` is closed. So the thread itself must not keep that device open.
-    pub(crate) fn start() -> io::Result<Flusher> {
-        let (begin, begun) = mpsc::sync_channel::<(Arc<Server>, PathBuf, Duration)>(1);
-        let (report, reported) = mpsc::sync_channel(1);
-        thread::Builder::new().name("pages".into()).spawn(move || {
-            #[expect(unsafe_code, reason = "rustix cannot know which descriptors a thread uses")]
-            // SAFETY: This thread uses and closes only descriptors that it has opened, and hands none to another one. Of
-            // the server it reads only names and numbers, and it never drops the server.
-            let _ = report.send(unsafe { unshare_unsafe(UnshareFlags::FILES) });
-            if let Ok((server, root, interval)) = begun.recv() {
-                run(&server, &root, interval);
-            }
-        })?;
-        reported.recv().map_err(io::Error::other)??;
-        Ok(Flusher(begin))
-    }
-
-    /// `root` leads to the mount.
-    pub(crate) fn begin(self, server: Arc<Server>, root: PathBuf, interval: Duration) {
-        let _ = self.0.send((server, root, interval));
-    }
-}
-
-fn run(server: &Server, root: &Path, interval: Duration) -> ! {
+/// The job of a [detached](crate::detached) thread. `root` leads to the mount.
+pub(crate) fn run(server: &Server, root: &Path, interval: Duration) -> ! {
     let pages = &server.pages;
     let mut began = Instant::now();
     loop {
@@ -143,11 +115,19 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
     // The close of a file waits for its pages. `is_flush` lets the worker recognise these opens.
     let flushing = &server.pages.flushing;
     flushing.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::SeqCst);
-    for id in server.opened.mappable().into_iter().filter(|id| !server.syncs.is_waiting(*id)) {
+    let mapped = server.opened.mappable().unwrap_or_else(mapped_by_any_process);
+    for id in mapped.into_iter().filter(|id| !server.syncs.is_waiting(*id)) {
         drop(open(server, &root, id));
     }
     flushing.store(0, Ordering::SeqCst);
     Ok(())
+}
+
+/// The inode numbers of all shared mappings on this computer. One of another disk only costs a needless wait.
+fn mapped_by_any_process() -> BTreeSet<u64> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    processes.filter_map(|process| shared_mappings([process])).flatten().collect()
 }
 
 /// Opens a file through the mount. The service may rename it meanwhile.

@@ -20,12 +20,12 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::net::SocketFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
+use crate::detached::Detached;
 use crate::fuse::{REQUEST_BYTES_MAX, Requests};
 use crate::journal::{self, Journal, Waker};
 use crate::mount::{self, Mounted};
-use crate::pages::Flusher;
 use crate::server::Server;
-use crate::{Settings, control, syncs, wire, writeback};
+use crate::{Settings, control, kernel_opens, pages, syncs, wire, writeback};
 
 /// The main function of a file server's process. The process must exit when it returns.
 ///
@@ -72,7 +72,8 @@ impl Running {
             return Err("the log and the socket must lie outside of the state folder".into());
         }
         prepare_process();
-        let flusher = Flusher::start().map_err(could_not("start a server for", state))?;
+        let detach = |name| Detached::start(name).map_err(could_not("start a server for", state));
+        let (flusher, watcher) = (detach("pages")?, detach("closes")?);
         let lock = lock_mount_point(socket).map_err(could_not("mount over", state))?;
         mount::check_mount_point(state).map_err(could_not("mount over", state))?;
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
@@ -91,8 +92,12 @@ impl Running {
         let ended = spawn_threads(&server, device, delay).map_err(could_not("serve", state))?;
         // With more, each page fault in a mapped file would read more of a slow card.
         mounted.set_readahead(REQUEST_BYTES_MAX);
+
+        let root = mounted.root.proc_path();
+        watcher.begin(server.clone(), move |server| kernel_opens::run(server, &root));
+        let root = mounted.root.proc_path();
         // A mapped page then waits up to a quarter of the interval for the ticker.
-        flusher.begin(server.clone(), mounted.root.proc_path(), interval * 3 / 4);
+        flusher.begin(server.clone(), move |server| pages::run(server, &root, interval * 3 / 4));
         Ok(Running { listener, mounted, server, ended, lock })
     }
 
@@ -130,7 +135,7 @@ impl Running {
 /// Locks `SOCKET.lock` while the server can make changes. Without the lock, two servers that start together would both find the
 /// mount point free.
 ///
-/// Call this after [`Flusher::start`]. Otherwise the flusher thread would keep the lock of a killed server.
+/// Call this after [`Detached::start`]. Otherwise such a thread would keep the lock of a killed server.
 fn lock_mount_point(socket: &Path) -> io::Result<&'static OwnedFd> {
     if let Some(folder) = socket.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;

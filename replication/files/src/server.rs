@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -11,8 +12,9 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::volume::Verifier;
 
 use crate::journal::Journal;
+use crate::kernel_opens::OpenRate;
 use crate::lock;
-use crate::opened::{Listings, Opened};
+use crate::opened::{AccessMode, Listings, Opened};
 use crate::pages::Pages;
 use crate::space::Evictable;
 use crate::syncs::Syncs;
@@ -23,6 +25,7 @@ use crate::writeback::Writeback;
 pub(crate) struct Server {
     pub(crate) backing: Folder,
     pub(crate) opened: Arc<Opened>,
+    pub(crate) open_rate: OpenRate,
     pub(crate) listings: Arc<Listings>,
     pub(crate) pages: Pages,
     pub(crate) syncs: Syncs,
@@ -63,6 +66,7 @@ impl Server {
         Ok(Server {
             backing,
             opened,
+            open_rate: OpenRate::default(),
             listings,
             pages: Pages::default(),
             syncs,
@@ -85,6 +89,18 @@ impl Server {
     /// For operations that do not change the backing folder.
     pub(crate) fn with_tree<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
         act(&mut lock(&self.ordered).tree)
+    }
+
+    /// The descriptor and the size of the file of a request. It takes the lock only to open the file.
+    pub(crate) fn file(
+        &self,
+        id: u64,
+        access: AccessMode,
+    ) -> rustix::io::Result<(Arc<OwnedFd>, u64)> {
+        match self.opened.for_request(id, access) {
+            Some(found) => Ok(found),
+            None => self.with_tree(|tree| tree.file(id, access)),
+        }
     }
 
     /// For work of the guard, which a capture must not see during its hold.

@@ -181,6 +181,7 @@ impl Tree {
             }
 
             self.only_in_guard.remove(id);
+            fds.extend(self.opened.forget(*id));
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }
         fds

@@ -12,6 +12,7 @@ use fuser::{ReplyWrite, WriteFlags};
 use rustix::io::Result;
 
 use super::errno;
+use crate::opened::AccessMode;
 use crate::server::Server;
 use crate::tree::{Caller, Outcome, Tree};
 use crate::verify::Checked;
@@ -24,6 +25,8 @@ pub(super) struct Write {
     pub(super) offset: u64,
     pub(super) caller: Caller,
     pub(super) flags: WriteFlags,
+    /// Never [`AccessMode::Read`].
+    pub(super) access: AccessMode,
 }
 
 /// A write that succeeds, perhaps with fewer bytes.
@@ -35,7 +38,7 @@ struct Accepted {
 
 impl Write {
     pub(super) fn serve(self, server: &Arc<Server>, bytes: &[u8], reply: ReplyWrite) {
-        let (file, size) = match server.opened.file_and_size(self.id) {
+        let (file, size) = match server.file(self.id, self.access) {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
         };
@@ -81,6 +84,9 @@ impl Write {
         bytes: &[u8],
         waits: bool,
     ) -> Result<Accepted> {
+        // The cache may have closed the descriptor while the write was queued.
+        tree.file(self.id, self.access)?;
+
         let fits = tree.check_range(self.caller, self.id, self.offset, bytes.len() as u64);
         if self.flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             return self.apply_mapped_pages(tree, bytes);

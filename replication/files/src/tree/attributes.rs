@@ -109,8 +109,13 @@ impl Tree {
 
         let fd = self.node_fd(id)?;
         self.note_change(id, &fd, 0..0);
+
+        // If opens are not seen, anybody whom the mode lets write may have the file open.
+        let may_have_writer = self.opened.writable(id).is_some()
+            || (self.opened.kernel_opens()
+                && Status::of(&fd).is_ok_and(|status| status.mode & WRITABLE_BY_OTHERS != 0));
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
-        let result = apply(&fd, new, self.opened.writable(id).is_some());
+        let result = apply(&fd, new, may_have_writer);
 
         let status = self.or_abandon(self.visible_status(id, &fd))?;
         self.log_status(id, &status);
@@ -119,7 +124,7 @@ impl Tree {
     }
 }
 
-fn apply(fd: &OwnedFd, new: &NewAttributes, is_open_for_writing: bool) -> Result<()> {
+fn apply(fd: &OwnedFd, new: &NewAttributes, may_have_writer: bool) -> Result<()> {
     let sets_owner = new.uid.is_some() || new.gid.is_some();
     let sets_times = new.atime.is_some() || new.mtime.is_some();
 
@@ -130,7 +135,7 @@ fn apply(fd: &OwnedFd, new: &NewAttributes, is_open_for_writing: bool) -> Result
     let cleared = if clears_bits { new.caller.bits_to_clear(&Status::of(fd)?) } else { 0 };
 
     // The kernel has checked no permission for such a `chown`.
-    let needs_ownership = is_empty && cleared != 0 && !is_open_for_writing;
+    let needs_ownership = is_empty && cleared != 0 && !may_have_writer;
     if needs_ownership && ![0, Status::of(fd)?.uid].contains(&new.caller.uid) {
         return Err(Errno::PERM);
     }
@@ -170,3 +175,6 @@ pub(super) fn set_mode(fd: &OwnedFd, mode: u32) -> Result<()> {
     let mode = Mode::from_raw_mode(mode & 0o7777);
     or_by_path(rustix::fs::fchmod(fd, mode), fd, |path| rustix::fs::chmod(path, mode))
 }
+
+/// The group bits also show the mask of an ACL.
+const WRITABLE_BY_OTHERS: u32 = 0o022;

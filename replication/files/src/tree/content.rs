@@ -26,6 +26,14 @@ impl Tree {
         Ok(())
     }
 
+    /// The descriptor and the size of the file of a request. If the kernel opens files alone, this opens it on demand.
+    pub(crate) fn file(&mut self, id: u64, access: AccessMode) -> Result<(Arc<OwnedFd>, u64)> {
+        if self.opened.kernel_opens() {
+            self.open(id, access)?;
+        }
+        self.opened.file_and_size(id)
+    }
+
     /// A new descriptor of a node. None: nothing of the node has to survive a power cut.
     pub(crate) fn open_to_sync(&mut self, id: u64) -> Result<Option<Arc<OwnedFd>>> {
         let (fd, status) = match self.nodes.kind(id) {
@@ -169,11 +177,12 @@ impl Tree {
         if !(ZEROING | FallocateFlags::KEEP_SIZE).contains(mode) {
             return Err(Errno::OPNOTSUPP);
         }
+
+        let (fd, _) = self.file(id, AccessMode::Write)?;
         if !mode.contains(FallocateFlags::PUNCH_HOLE) {
             self.check_range(caller, id, offset, length)?;
         }
 
-        let fd = self.opened.file(id)?;
         let size = Status::of(&fd)?.size;
         let end = offset.saturating_add(length);
         let hole = mode.intersects(ZEROING).then_some(offset..end);

@@ -14,6 +14,37 @@ use crate::harness::{Fixture, Served, eventually, map, open};
 #[test]
 fn changes_without_an_fsync_survive_a_power_cut() {
     let Some(OnDisk(served)) = &on_own_disk(&["e2fsck", "debugfs"]) else { return };
+    assert_changes_survive(served);
+}
+
+#[test]
+fn changes_without_an_fsync_survive_a_power_cut_if_the_kernel_opens_files_alone() {
+    let Some(OnDisk(served)) = &on_own_disk(&["e2fsck", "debugfs"]) else { return };
+    if served.leave_opens_to_kernel() {
+        assert_changes_survive(served);
+    }
+}
+
+#[test]
+fn an_open_file_is_not_synced_if_the_kernel_opens_files_alone() {
+    let Some(OnDisk(served)) = &on_own_disk(&[]) else { return };
+    if !served.leave_opens_to_kernel() {
+        return;
+    }
+    fs::write(served.path("log"), "first").unwrap();
+    thread::sleep(Duration::from_secs(1));
+
+    let (log, before) = (open(served.path("log")).unwrap(), flushes(served));
+    for line in 1..=10 {
+        log.write_all_at(b"a line", line * 10).unwrap();
+        drop(fs::File::open(served.path("log")).unwrap());
+        thread::sleep(Duration::from_millis(250));
+    }
+    // On a slow computer, the syncs of the creation may still come.
+    assert!(flushes(served) - before < 8);
+}
+
+fn assert_changes_survive(served: &Served) {
     let survives = |query: &str, expected: &str| {
         let script =
             format!("cp image cut; e2fsck -y -E journal_only cut; debugfs -R '{query}' cut");

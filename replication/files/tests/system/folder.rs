@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
-use crate::harness::{Fixture, Served, as_user, eventually, open};
+use crate::harness::{Fixture, Served, as_user, eventually, has_linux, open};
 
 #[test]
 fn a_write_is_logged_as_what_it_changes() {
@@ -157,16 +157,6 @@ fn the_birth_time_is_that_of_the_disk() {
     let birth = |file: fs::File| file.metadata().unwrap().created().ok();
     let shown = birth(open(served.path("file")).unwrap());
     assert_eq!(shown, birth(served.backing().file("file").unwrap()));
-}
-
-fn has_linux(version: (u32, u32)) -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    let is_new = (numbers.next().unwrap(), numbers.next().unwrap()) >= version;
-    if !is_new {
-        hedgerow_testkit::skip(&format!("needs Linux {}.{}", version.0, version.1));
-    }
-    is_new
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -17,6 +17,7 @@ use hedgerow_replication::{CkptId, log};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_testkit::{TempDir, skip, temp_root};
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::{OFlags, SeekFrom};
 use rustix::mount::MountPropagationFlags;
 use rustix::net::{RecvFlags, SendFlags};
 use rustix::thread::UnshareFlags;
@@ -113,6 +114,24 @@ impl Served {
         self.fixture.settings.state.join(name)
     }
 
+    /// Opens a file until the kernel does that alone. False: this kernel cannot, and the test is skipped.
+    pub(crate) fn leave_opens_to_kernel(&self) -> bool {
+        if !has_linux((6, 19)) {
+            return false;
+        }
+
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        let hole = rustix::fs::open(self.path(""), flags, 0o600.into()).unwrap();
+        rustix::fs::ftruncate(&hole, 4096).unwrap();
+        let path = format!("/proc/self/fd/{}", hole.as_raw_fd());
+        // A server that sees no opens reports no holes.
+        eventually(|| {
+            (0..100).for_each(|_| drop(fs::File::open(&path).unwrap()));
+            rustix::fs::seek(&hole, SeekFrom::Data(0)).is_ok()
+        });
+        fs::File::open(&path).is_ok()
+    }
+
     pub(crate) fn backing(&self) -> Folder {
         self.control.backing().unwrap()
     }
@@ -188,6 +207,16 @@ fn remove_pipes(folder: &Path) {
         }
     }
     fs::File::open(folder).unwrap().set_modified(time).unwrap();
+}
+
+pub(crate) fn has_linux(version: (u32, u32)) -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    let is_new = (numbers.next().unwrap(), numbers.next().unwrap()) >= version;
+    if !is_new {
+        hedgerow_testkit::skip(&format!("needs Linux {}.{}", version.0, version.1));
+    }
+    is_new
 }
 
 #[track_caller]

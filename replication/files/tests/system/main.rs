@@ -8,6 +8,7 @@ mod disk;
 mod folder;
 mod guard;
 mod harness;
+mod kernel_opens;
 mod lifecycle;
 mod random;
 mod snapshot;

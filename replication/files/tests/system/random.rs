@@ -34,6 +34,10 @@ fn run(seed: u64) {
     for step in 1..=STEPS {
         let [mounted, expected] = actors.each_mut().map(Actor::step);
         assert_eq!(mounted, expected, "seed {seed}, step {step}");
+        // Half of the runs go on without the requests for opens. Some files are open at that moment.
+        if step == STEPS / 4 && seed % 2 == 1 {
+            served.leave_opens_to_kernel();
+        }
         if step % 500 == 0 {
             served.cut(CkptId { seq: FIRST.seq + step, ..FIRST });
         }
