@@ -313,8 +313,8 @@ impl Copies {
 
     /// A peer opened a bulk stream.
     pub fn on_stream(&mut self, peer: NodeId, stream: BulkStream) {
-        let server = self.server.clone();
-        self.answer(peer, async move { server.serve(peer, stream).await });
+        let (server, ip) = (self.server.clone(), self.feeds.ip_of(peer));
+        self.answer(peer, async move { server.serve(peer, ip, stream).await });
     }
 
     /// Serves a stream of a peer in a task, and reports a peer that breaks the protocol.

@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
-    VERSION, VERSION_OF_DELTAS, VERSION_OF_SEGMENTS, Want, WireError, halves,
+    VERSION, VERSION_OF_DELTAS, VERSION_OF_SEGMENTS, Want, WireError, halves, link,
 };
 use super::serve::IDLE_MAX;
 use crate::error::{FolderError, StorageError};
@@ -149,7 +149,10 @@ impl Fetcher {
                 }
                 Ok(fetched)
             }
-            Response::Wait | Response::Frame { .. } => {
+            Response::Wait
+            | Response::Frame { .. }
+            | Response::WantsLink(_)
+            | Response::Linked(_) => {
                 return Err(WireError::Garbled("a frame without a head".to_owned()).into());
             }
         };
@@ -325,7 +328,12 @@ impl Channel {
             let want = Want { version: self.version.min(want.version), ..want.clone() };
             self.outgoing.send(&Request::Want(Box::new(want))).await?;
 
-            let answer = self.answer(first_wait).await?;
+            let mut answer = self.answer(first_wait).await?;
+            if let Response::WantsLink(ip) = answer {
+                link::answer(&mut self.incoming, &mut self.outgoing, ip).await?;
+                answer = self.answer(SILENCE_TIMEOUT).await?;
+            }
+
             match answer.refusal() {
                 Some(RefusalCode::OnlySegments) if self.version == VERSION => {
                     self.version = VERSION_OF_SEGMENTS;

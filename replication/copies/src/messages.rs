@@ -34,12 +34,16 @@
 //! If both boards set their flag for it, the first frame and the answers to `Pull::Deltas` also have
 //! [deltas of files](hedgerow_volume::delta).
 //!
+//! In version 4, a [link] may be set up before the `Root`. A sender of version 3 takes it for version 3.
+//!
 //! A message is a u32 LE length and a value in the node's own codec. The bytes of a transfer come raw, since
 //! a message or the header says how many there are. Every length is checked before memory is allocated for it.
 
 pub(crate) mod items;
+pub(crate) mod link;
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::io::{ReadHalf, WriteHalf};
@@ -58,7 +62,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 /// The version of this protocol.
-pub(crate) const VERSION: u16 = 3;
+pub(crate) const VERSION: u16 = 4;
+/// The last version without a [link].
+pub(crate) const VERSION_WITHOUT_LINK: u16 = 3;
 /// The last version without states in place.
 pub(crate) const VERSION_OF_DELTAS: u16 = 2;
 /// The version that sends segments instead of frames.
@@ -103,6 +109,8 @@ pub enum Request {
     },
     /// The transfer of a state in place is over.
     Finished,
+    /// The answer to [`Response::WantsLink`]. None: the receiver cannot listen at that address.
+    Offer(Option<link::Offer>),
 }
 
 /// A part of a state in place. The answer is a frame with one [item](items) for each element.
@@ -195,6 +203,10 @@ pub enum Response {
         /// Whether deltas may replace rows in the frame, and [`Pull::Deltas`] is allowed.
         has_deltas: bool,
     },
+    /// Asks for a [link] at this address of the receiver.
+    WantsLink(IpAddr),
+    /// Whether the sender has connected to the offered port.
+    Linked(bool),
 }
 
 /// The code of a [`Response::Refused`].
@@ -241,6 +253,8 @@ impl From<CodecError> for WireError {
 /// The receiving half.
 pub struct Incoming {
     stream: ReadHalf<BulkStream>,
+    /// It replaces the stream, which stays open so that it counts against the limits of its peer.
+    link: Option<link::Reader>,
     /// Bytes received since this was last reset.
     pub(crate) bytes: u64,
 }
@@ -248,12 +262,13 @@ pub struct Incoming {
 /// The sending half.
 pub struct Outgoing {
     stream: WriteHalf<BulkStream>,
+    link: Option<link::Writer>,
 }
 
 /// Both halves of a stream.
 pub fn halves(stream: BulkStream) -> (Incoming, Outgoing) {
     let (reader, writer) = stream.split();
-    (Incoming { stream: reader, bytes: 0 }, Outgoing { stream: writer })
+    (Incoming { stream: reader, link: None, bytes: 0 }, Outgoing { stream: writer, link: None })
 }
 
 impl Incoming {
@@ -263,7 +278,7 @@ impl Incoming {
         time_limit: Duration,
     ) -> Result<Option<T>, WireError> {
         let mut length = [0; 4];
-        match timeout(time_limit, self.stream.read(&mut length)).await {
+        match timeout(time_limit, self.read(&mut length)).await {
             Err(_elapsed) => return Err(WireError::Silent),
             Ok(Ok(0)) => return Ok(None),
             Ok(Ok(count)) => self.read_exactly(&mut length[count..]).await?,
@@ -279,7 +294,7 @@ impl Incoming {
 
     /// Receives some raw bytes, at most as many as fit.
     pub async fn read_some(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
-        match timeout(SILENCE_TIMEOUT, self.stream.read(into)).await {
+        match timeout(SILENCE_TIMEOUT, self.read(into)).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(Ok(0)) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(Ok(count)) => {
@@ -290,10 +305,23 @@ impl Incoming {
         }
     }
 
-    async fn read_exactly(&mut self, into: &mut [u8]) -> Result<(), WireError> {
-        match timeout(SILENCE_TIMEOUT, self.stream.read_exact(into)).await {
-            Err(_elapsed) => Err(WireError::Silent),
-            Ok(read) => Ok(read?),
+    async fn read_exactly(&mut self, mut into: &mut [u8]) -> Result<(), WireError> {
+        let fill = async {
+            while !into.is_empty() {
+                match self.read(into).await? {
+                    0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                    count => into = &mut std::mem::take(&mut into)[count..],
+                }
+            }
+            Ok(())
+        };
+        timeout(SILENCE_TIMEOUT, fill).await.unwrap_or(Err(WireError::Silent))
+    }
+
+    async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match &mut self.link {
+            Some(link) => link.read(into).await,
+            None => self.stream.read(into).await,
         }
     }
 }
@@ -312,6 +340,9 @@ impl Outgoing {
     /// Sends raw bytes.
     pub async fn raw(&mut self, bytes: &[u8]) -> Result<(), WireError> {
         let write = async {
+            if let Some(link) = &mut self.link {
+                return link.write_all(bytes).await;
+            }
             self.stream.write_all(bytes).await?;
             self.stream.flush().await
         };
@@ -321,8 +352,13 @@ impl Outgoing {
         }
     }
 
+    pub(crate) fn has_link(&self) -> bool {
+        self.link.is_some()
+    }
+
     /// Closes this half.
     pub async fn close(&mut self) {
+        self.link = None;
         // A peer that does not read the end in time sees a reset.
         let _closed_or_gone = timeout(SILENCE_TIMEOUT, self.stream.close()).await;
     }

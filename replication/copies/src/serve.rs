@@ -7,10 +7,12 @@
 mod frames;
 mod in_place;
 pub(crate) mod legacy;
+mod links;
 mod source;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -30,6 +32,7 @@ use hedgerow_sys::clock;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 
+use self::links::Links;
 use super::compression::Compression;
 use super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_DELTAS,
@@ -114,6 +117,7 @@ pub(crate) struct Server {
     /// The last transfer of each instance to each of those boards.
     transfers: Mutex<BTreeMap<(Instance, NodeId), Transfer>>,
     slots: Semaphore,
+    links: Links,
     inputs: mpsc::Sender<Input>,
     pub(crate) compression: Compression,
 }
@@ -134,6 +138,7 @@ impl Server {
             offered: Mutex::default(),
             transfers: Mutex::default(),
             slots,
+            links: Links::default(),
             inputs,
             compression: Compression::new(),
         }
@@ -185,8 +190,13 @@ impl Server {
             || offered.get(instance).is_some_and(|(state, to)| state == id && to.contains(peer))
     }
 
-    /// Answers one request after another until the peer closes the stream.
-    pub(crate) async fn serve(&self, peer: NodeId, stream: BulkStream) -> Result<(), WireError> {
+    /// Answers one request after another until the peer closes the stream. `ip` is its address, unless it is relayed.
+    pub(crate) async fn serve(
+        &self,
+        peer: NodeId,
+        ip: Option<IpAddr>,
+        stream: BulkStream,
+    ) -> Result<(), WireError> {
         let (mut incoming, mut outgoing) = halves(stream);
         let mut pace = Pace::new();
         loop {
@@ -204,7 +214,7 @@ impl Server {
             let is_stalled = AtomicBool::new(false);
             let answer = async {
                 match while_waiting(&mut outgoing, self.admit(peer, &want, &is_stalled)).await? {
-                    Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await,
+                    Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace, ip).await,
                     Err(why) => refuse(&mut outgoing, &why).await,
                 }
             };
@@ -272,6 +282,7 @@ impl Sending<'_> {
         incoming: &mut Incoming,
         outgoing: &mut Outgoing,
         pace: &mut Pace,
+        ip: Option<IpAddr>,
     ) -> Result<(), WireError> {
         let _in_progress = self.server.begin_transfer(&self.want.instance, self.peer);
         pace.begin();
@@ -292,7 +303,7 @@ impl Sending<'_> {
                 return refuse(outgoing, &PackError::NeedsInPlace.into()).await;
             }
             (VERSION_OF_DELTAS, _) | (_, Ok(None)) => self.frames(incoming, outgoing, pace).await?,
-            _ => self.in_place(incoming, outgoing, pace).await?,
+            _ => self.in_place(incoming, outgoing, pace, ip).await?,
         }
         let (bytes, window, us) = (pace.sent(), pace.window(), (clock::now_ns() - began) / 1000);
         tracing::debug!(

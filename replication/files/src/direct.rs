@@ -9,7 +9,7 @@
 //! The agents connect the socket and give both ends a fresh key. The link is only a shortcut. Whatever it does not carry, or
 //! does not confirm in time, goes through the agents. See `docs/design/fsync.md`.
 
-mod noise;
+pub mod noise;
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;

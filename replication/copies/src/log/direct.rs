@@ -1,26 +1,20 @@
 //! The agents' part of the [direct link](hedgerow_files::direct): they connect its socket, and the active's agent closes it
 //! before fsyncs need anything but that standby.
 
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::io;
+use std::net::{IpAddr, Shutdown, TcpStream};
 use std::os::fd::AsFd;
-use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_files::direct::Key;
 use hedgerow_files::wire::{self, Request};
 use hedgerow_replication::log::Position;
 use rustix::net::{SendFlags, send};
-use tokio::net::TcpListener;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::inbox::Session;
-use super::messages::Offer;
+use crate::messages::link::{self, ACCEPT_TIMEOUT};
 
-/// How long a standby listens, and how long an active tries to connect.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// On a slower path, the link would save little time, and it does not compress.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 const NO_WAIT: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// A link that a file server has. Dropping it closes the socket at once, also for that server.
@@ -71,24 +65,12 @@ impl Drop for Link {
     }
 }
 
-/// Connects to a standby that has made an offer.
-pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let began = Instant::now();
-    let socket = timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await??;
-    if began.elapsed() > ROUND_TRIP_MAX {
-        return Err(io::Error::new(ErrorKind::TimedOut, "the standby is too far away"));
-    }
-    socket.into_std()
-}
-
-/// Offers a port at the address `ip` of this board, and gives the first connection to the session. Behind a NAT, the active
-/// names an address that this board does not have.
+/// Offers a port at the address `ip` of this board, and gives the first connection to the session.
 pub(super) async fn offer(session: &Session, ip: IpAddr) -> io::Result<()> {
-    let listener = TcpListener::bind((ip, 0)).await?;
-    let offer = Offer { port: listener.local_addr()?.port(), key: Key::random() };
+    let (listener, offer) = link::listen(ip).await?;
 
     session.receipt.send_modify(|receipt| receipt.offer = Some(offer));
-    let accepted = timeout(CONNECT_TIMEOUT, listener.accept()).await;
+    let accepted = timeout(ACCEPT_TIMEOUT, listener.accept()).await;
     session.receipt.send_modify(|receipt| receipt.offer = None);
 
     session.post_link(accepted??.0.into_std()?, offer.key)

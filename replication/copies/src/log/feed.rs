@@ -177,6 +177,11 @@ impl Feeds {
         self.swarm.send_replace(Some(swarm.clone()));
     }
 
+    /// See [`Swarm::ip_of`].
+    pub(crate) fn ip_of(&self, peer: NodeId) -> Option<std::net::IpAddr> {
+        self.swarm.borrow().as_ref()?.ip_of(peer)
+    }
+
     /// A peer has connected again. The streams to it may lead to an earlier process.
     pub(crate) fn on_admitted(&self, peer: &NodeId) {
         let pushes = self.by_instance.values().filter_map(|entry| entry.pushes.get(peer));

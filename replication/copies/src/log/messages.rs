@@ -14,10 +14,11 @@ use std::net::IpAddr;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::order::Instance;
-use hedgerow_files::direct::Key;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, RECORD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
+
+use crate::messages::link::Offer;
 
 /// This many bytes of records are read for one message. The last record may go beyond that.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
@@ -68,11 +69,4 @@ pub(super) struct Receipt {
     /// The end of the log with the records that are not synced yet. None from a release that syncs each message.
     pub(super) written: Option<Position>,
     pub(super) offer: Option<Offer>,
-}
-
-/// Where the target listens for a [direct link](super::direct).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) port: u16,
-    pub(super) key: Key,
 }

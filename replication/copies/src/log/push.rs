@@ -17,12 +17,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::direct::{self, CONNECT_TIMEOUT};
 use super::feed::{Ends, Feed};
 use super::messages::{Hello, Receipt, Records};
 use super::reader::Reader;
 use crate::compression::InFlight;
 use crate::locked;
+use crate::messages::link::{self, ACCEPT_TIMEOUT, PAUSE_MAX, PAUSE_MIN};
 use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, framed, halves};
 use crate::serve::paced;
 
@@ -32,9 +32,6 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A service gets a direct link after so many reports with new fsyncs.
 const FSYNCS_BEFORE_LINK: u32 = 4;
-/// The pause after an attempt to make a direct link. It doubles after each failure.
-const LINK_PAUSE_MIN: Duration = Duration::from_secs(2);
-const LINK_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Keeps a stream open to one target, until this is dropped.
 #[derive(Debug)]
@@ -131,7 +128,7 @@ impl Stream<'_> {
 
     /// Gives the file server a direct link to the target, whenever it may have one and syncs.
     async fn keep_link(&self, swarm: &Swarm, flow: &Flow<'_>) -> Infallible {
-        let (mut ends, mut pause) = (self.feed.ends.subscribe(), LINK_PAUSE_MIN);
+        let (mut ends, mut pause) = (self.feed.ends.subscribe(), PAUSE_MIN);
         loop {
             for _ in 0..FSYNCS_BEFORE_LINK {
                 let covered = ends.borrow_and_update().covered;
@@ -146,7 +143,7 @@ impl Stream<'_> {
             let made = self.make_link(ip, flow).await.inspect_err(|error| {
                 tracing::debug!(instance = %self.feed.instance, %ip, %error, "its log gets no direct link");
             });
-            pause = if made.is_ok() { LINK_PAUSE_MIN } else { LINK_PAUSE_MAX.min(pause * 2) };
+            pause = if made.is_ok() { PAUSE_MIN } else { PAUSE_MAX.min(pause * 2) };
             sleep(pause).await;
         }
     }
@@ -157,9 +154,10 @@ impl Stream<'_> {
         flow.link_request.send_replace(Some(ip));
 
         let offered = receipts.wait_for(|it| it.offer.is_some() && it.offer != earlier);
-        let offer = timeout(CONNECT_TIMEOUT, offered).await?.ok().and_then(|it| it.offer);
+        let offer = timeout(ACCEPT_TIMEOUT, offered).await?.ok().and_then(|it| it.offer);
         let offer = offer.ok_or(io::ErrorKind::BrokenPipe)?;
-        self.feed.hand_over(self.to, direct::connect((ip, offer.port).into()).await?, offer.key)
+        let socket = link::connect((ip, offer.port).into()).await?;
+        self.feed.hand_over(self.to, socket.into_std()?, offer.key)
     }
 
     /// Gives each receipt to the ledger, and its credit to the sending direction.

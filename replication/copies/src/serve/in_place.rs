@@ -4,6 +4,7 @@
 
 mod deltas;
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -12,6 +13,7 @@ use hedgerow_network::pace::Pace;
 use hedgerow_replication::store::StoreError;
 use hedgerow_sys::tasks::WORK_MAX;
 use hedgerow_volume::delta::Transfer;
+use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::{Difference, Keys, Root};
 use hedgerow_volume::volume::Slot;
 use tokio::sync::{Notify, mpsc};
@@ -25,14 +27,18 @@ use crate::compression::InFlight;
 use crate::error::StorageError;
 use crate::layout::STATES;
 use crate::messages::{
-    HeldState, Incoming, Outgoing, PULLS_MAX, Pull, Request, Response, SILENCE_TIMEOUT, Want,
-    WireError, items,
+    HeldState, Incoming, Outgoing, PULLS_MAX, Pull, Request, Response, SILENCE_TIMEOUT,
+    VERSION_WITHOUT_LINK, Want, WireError, items,
 };
 use crate::state::ckpt;
 use crate::worker::StoreWorker;
 
 /// Changed rows up to this size are sent at once. That saves a round trip for each level of the index.
 const ROWS_BYTES_MAX: usize = 256 << 10;
+
+/// A change of this size is worth a [link](crate::messages::link). A row is mostly the hash of a chunk.
+const LINK_BYTES_MIN: u64 = 2 << 20;
+const LINK_ROWS_MIN: usize = (LINK_BYTES_MIN / CHUNK) as usize;
 
 type Items = Vec<Vec<u8>>;
 
@@ -53,6 +59,7 @@ struct Beginning {
     frame: Vec<u8>,
     /// None if the receiver cannot decode deltas, or has no state in common with this board.
     deltas: Option<Transfer>,
+    is_large: bool,
 }
 
 impl Sending<'_> {
@@ -63,12 +70,16 @@ impl Sending<'_> {
         incoming: &mut Incoming,
         outgoing: &mut Outgoing,
         pace: &mut Pace,
+        ip: Option<IpAddr>,
     ) -> Result<(), WireError> {
-        let Beginning { root, frame: first, mut deltas } =
+        let Beginning { root, frame: first, mut deltas, is_large } =
             match while_waiting(outgoing, self.begin()).await? {
                 Ok(beginning) => beginning,
                 Err(why) => return refuse(outgoing, &why).await,
             };
+        if let Some(ip) = ip.filter(|_| is_large && self.want.version > VERSION_WITHOUT_LINK) {
+            self.server.links.try_link((self.peer, ip), incoming, outgoing).await?;
+        }
         outgoing.send(&root).await?;
 
         // The first frame counts as an answer that has not begun.
@@ -111,14 +122,18 @@ impl Sending<'_> {
         let compared = self.with_state(move |worker, root| {
             let common = common_state(worker, &want);
             let rows = common.as_ref().and_then(|(_, base)| changed_rows(base, root));
-            Ok((root.hash(), common.map(|(held, _)| held), rows))
+            let bytes = root.totals().map_err(StorageError::from)?.bytes;
+            Ok((root.hash(), common.map(|(held, _)| held), rows, bytes))
         });
-        let (hash, common, rows) = compared.await?;
+        let (hash, common, rows, state_bytes) = compared.await?;
+        let has_all_rows = rows.is_some();
         let (base, mut rows) = (common.filter(|_| rows.is_some()), rows.unwrap_or_default());
 
         let delta_base = common.filter(|_| self.want.accepts_deltas);
         let mut deltas = delta_base.map(|held| Transfer::new(ckpt(held.id)));
         let pushed = self.replace_hashes(&mut rows, &mut deltas).await?;
+        let is_large =
+            state_bytes >= LINK_BYTES_MIN && (!has_all_rows || rows.len() >= LINK_ROWS_MIN);
 
         let mut items: Items =
             rows.into_iter().flat_map(|row| items::from_edit((row.key, row.new))).collect();
@@ -127,7 +142,7 @@ impl Sending<'_> {
             items::append_deltas(&mut items, pushed);
         }
         let frame = self.frame(true, |_, _| Ok(items)).await?;
-        Ok(Beginning { root: Response::Root { hash, base, has_deltas }, frame, deltas })
+        Ok(Beginning { root: Response::Root { hash, base, has_deltas }, frame, deltas, is_large })
     }
 
     /// Handles the receiver's messages until it has finished: credit for consumed bytes, reports of progress, and

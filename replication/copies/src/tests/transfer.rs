@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Digest16;
+use hedgerow_files::direct::Key;
 use hedgerow_replication::delta::{DeltaReceiver, Head};
 use hedgerow_volume::scan::Scan;
 
@@ -14,8 +15,10 @@ use super::deltas::{Fault, fetch_with};
 use super::*;
 use crate::fetch::Channel;
 use crate::layout::{FOLDER, STATES, home};
+use crate::messages::link::Offer;
 use crate::messages::{
-    HeldState, Request, Response, VERSION, VERSION_OF_DELTAS, Want, halves, items,
+    HeldState, Request, Response, VERSION, VERSION_OF_DELTAS, VERSION_WITHOUT_LINK, Want, halves,
+    items,
 };
 use crate::site::suitable::can_hold_volume;
 use crate::state::ckpt;
@@ -136,6 +139,52 @@ async fn a_target_that_knows_no_deltas_of_files_gets_all_rows() {
         }
     };
     assert!(frame.len() > MB / 512 && items::unpack(&frame).unwrap().len().is_multiple_of(2));
+}
+
+/// Both boards know each other's address, and the sender has the large state 1.2.
+async fn pair_in_one_network() -> (Board, Board) {
+    let (a, b) = pair(TCP).await;
+    a.copies.feeds.use_swarm(&a.swarm);
+    keep(&a, 2, &[("film", &random_bytes(2, 3 * MB))]).await;
+    (a, b)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_states_arrive_on_a_link_and_small_ones_follow_them() {
+    let (mut a, mut b) = pair_in_one_network().await;
+    fetch(&mut a, &mut b, 2).await.0.unwrap();
+
+    for (seq, bytes) in [(3, 10), (4, 3 * MB)] {
+        keep(&a, seq, &[(seq.to_string().as_str(), &random_bytes(seq, bytes))]).await;
+        let (fetched, new_streams) = fetch(&mut a, &mut b, seq).await;
+        assert!(fetched.is_ok() && new_streams == 0, "{fetched:?}");
+    }
+    assert_equal_files(&a, &b);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_that_cannot_be_reached_or_knows_no_link_stays_on_its_stream() {
+    let (mut a, b) = pair_in_one_network().await;
+    let next = async |channel: &mut Channel| loop {
+        match channel.incoming.receive(TIMEOUT).await.unwrap().unwrap() {
+            Response::Wait => {}
+            response => break response,
+        }
+    };
+
+    let mut older = ask(&mut a, &b, Want { version: VERSION_WITHOUT_LINK, ..want(2) }).await;
+    assert!(matches!(next(&mut older).await, Response::Root { .. }));
+
+    let mut channel = ask(&mut a, &b, Want { version: VERSION, ..want(2) }).await;
+    let Response::WantsLink(ip) = next(&mut channel).await else { panic!("it asks for no link") };
+    // This socket keeps its port, and refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind((ip, 0).into()).unwrap();
+    let offer = Offer { port: closed.local_addr().unwrap().port(), key: Key::random() };
+    channel.outgoing.send(&Request::Offer(Some(offer))).await.unwrap();
+
+    assert_eq!(next(&mut channel).await, Response::Linked(false));
+    assert!(matches!(next(&mut channel).await, Response::Root { .. }));
 }
 
 /// Opens a stream from `b` to `a`, and sends this request.

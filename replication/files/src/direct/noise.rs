@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, RingResolver};
 use snow::types::{Cipher, Dh, Hash, Random};
-use snow::{Builder, StatelessTransportState};
+use snow::{Builder, HandshakeState, StatelessTransportState};
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 use crate::wire::NO_WAIT;
@@ -20,9 +20,14 @@ use crate::wire::NO_WAIT;
 const PROTOCOL: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const PROLOGUE: &[u8] = b"hedgerow direct link 1";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-const LENGTH_BYTES: usize = 2;
-const TAG_BYTES: usize = 16;
-pub(super) const CONTENT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
+/// The prefix of a message.
+pub const LENGTH_BYTES: usize = 2;
+/// What encryption adds to a message.
+pub const TAG_BYTES: usize = 16;
+/// Each message of the handshake.
+pub const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
+/// The most that a message carries.
+pub const CONTENT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 /// A few of the longest messages fit, because a sender never waits.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
@@ -43,8 +48,12 @@ impl fmt::Debug for Key {
     }
 }
 
-pub(super) enum Role {
+/// The side of a handshake.
+#[derive(Clone, Copy, Debug)]
+pub enum Role {
+    /// It has connected.
     Initiator,
+    /// It has listened.
     Responder,
 }
 
@@ -84,6 +93,16 @@ pub(super) fn handshake(
     Ok((sender, Receiver { channel, nonce: 0, reader, content: Vec::new() }))
 }
 
+/// The state of a handshake that has no message yet.
+pub fn begin_handshake(key: &Key, role: Role) -> io::Result<HandshakeState> {
+    let builder = Builder::with_resolver(PROTOCOL.parse().map_err(invalid)?, Box::new(Resolver));
+    let state = builder.prologue(PROLOGUE).and_then(|it| it.psk(0, &key.0)).and_then(match role {
+        Role::Initiator => Builder::build_initiator,
+        Role::Responder => Builder::build_responder,
+    });
+    state.map_err(invalid)
+}
+
 fn exchange_keys(
     reader: &mut BufReader<TcpStream>,
     key: &Key,
@@ -95,16 +114,12 @@ fn exchange_keys(
     socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     set_socket_send_buffer_size(socket, SEND_BUFFER_BYTES)?;
 
-    let builder = Builder::with_resolver(PROTOCOL.parse().map_err(invalid)?, Box::new(Resolver));
-    let state = builder.prologue(PROLOGUE).and_then(|it| it.psk(0, &key.0)).and_then(match role {
-        Role::Initiator => Builder::build_initiator,
-        Role::Responder => Builder::build_responder,
-    });
-    let mut state = state.map_err(invalid)?;
-
+    let mut state = begin_handshake(key, role)?;
     while !state.is_handshake_finished() {
         if state.is_my_turn() {
-            write_message(reader.get_ref(), 32 + TAG_BYTES, |into| state.write_message(&[], into))?;
+            write_message(reader.get_ref(), HANDSHAKE_BYTES, |into| {
+                state.write_message(&[], into)
+            })?;
         } else {
             state.read_message(&read_message(reader)?, &mut []).map_err(invalid)?;
         }
@@ -181,7 +196,8 @@ fn close(socket: &TcpStream) {
     let _ = socket.shutdown(Shutdown::Both);
 }
 
-fn invalid(error: snow::Error) -> io::Error {
+/// The error of a message that cannot be encrypted or decrypted.
+pub fn invalid(error: snow::Error) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, error)
 }
 
