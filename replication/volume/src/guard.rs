@@ -13,9 +13,9 @@
 //! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
 //! ```
 //!
-//! A record makes an extent *hot*: the service may overwrite it without a further record, and each capture packs its
-//! changed chunks. A generation begins with the extents that are hot already. The bytes need no checksum, because they
-//! are found by their hash.
+//! A record has some chunks of an extent, and makes that extent *hot*: each capture packs its changed chunks. So the
+//! service may overwrite a saved chunk again without a further record. A generation begins with the extents that are hot
+//! already. The chunks need neither a checksum nor an offset, because they are found by their hash.
 //!
 //! A read-only generation has a *gap*: something was overwritten without a record. This mark needs no free space.
 
@@ -228,7 +228,7 @@ fn numbers(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<u64>> + 
 pub const FOLDER: &str = ".in-place/guard";
 /// If two cuts are so far apart, only the extents that have changed between them stay hot.
 pub const IDLE_AFTER: Duration = Duration::from_secs(600);
-/// The unit that is saved, in bytes. A larger one needs fewer syncs, and copies more.
+/// The most that one record saves, in bytes.
 pub(crate) const EXTENT: u64 = if cfg!(test) { 32 << 10 } else { 256 << 10 };
 const REMOVED: &str = "removed";
 const HEADER_BYTES: usize = 32;

@@ -96,6 +96,31 @@ fn only_a_sequential_overwrite_is_saved_in_advance() {
 }
 
 #[test]
+fn a_scattered_write_saves_only_its_chunk_and_only_once() {
+    let mut run = Run::new(0);
+    let guard = run.at("guard");
+    let saved_chunks = |run: &mut Run, at: u64| {
+        let bytes = || {
+            generation(&guard, generations(&guard).unwrap().pop().unwrap())
+                .metadata()
+                .unwrap()
+                .len()
+        };
+        let before = bytes();
+        run.write("a", at..at + 9);
+        let saved = (bytes() - before) / CHUNK;
+        assert_eq!(run.capture(), []);
+        saved
+    };
+    run.write("a", 0..9 * EXTENT);
+    run.capture();
+
+    let (first, second) = (5 * EXTENT, 5 * EXTENT + CHUNK);
+    assert_eq!([second, second, first, first].map(|at| saved_chunks(&mut run, at)), [1, 0, 1, 0]);
+    run.check();
+}
+
+#[test]
 fn damage_that_a_scan_reads_is_a_foreign_change() {
     for (damaged, counts) in [(None, false), (Some(99), true), (Some(2 * EXTENT), true)] {
         let mut run = Run::new(0);

@@ -2,6 +2,7 @@
 //! Only in a [trial](super::trial) does it refuse the change instead.
 
 mod flush;
+mod hot;
 mod space;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use rustix::fs::{AtFlags, CWD};
 
 pub use self::flush::Flush;
 use self::flush::Records;
+use self::hot::{Chunks, Hot, extents_of};
 use self::space::{SERVICE_BYTES, free_bytes};
 use super::trial::{self, Trial};
 use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict, neighbours};
@@ -31,9 +33,7 @@ pub struct Guard {
     is_on: bool,
     /// `None` from a gap until the next cut.
     open: Option<Open>,
-    /// For each hot extent, the count of cuts at its last change.
-    hot: BTreeMap<Extent, u64>,
-    cuts: u64,
+    hot: Hot,
     /// The Unix time of the last cut.
     pub(super) cut_at: Duration,
     /// The sizes at the last cut, of the files that have changed since. All bytes of other files count as old.
@@ -74,8 +74,7 @@ impl Guard {
             folder,
             is_on,
             open: None,
-            hot: BTreeMap::new(),
-            cuts: 0,
+            hot: Hot::default(),
             cut_at: now(),
             old_sizes: BTreeMap::new(),
             takes_space: is_on,
@@ -104,7 +103,7 @@ impl Guard {
 
     /// All bytes are old from now on. It does not sync, as a rule.
     pub fn cut(&mut self) {
-        self.cuts += 1;
+        self.hot.on_cut();
         self.old_sizes.clear();
 
         // The next generation lists the hot extents without their bytes, so those must be durable.
@@ -149,24 +148,24 @@ impl Guard {
         size: u64,
         range: Range<u64>,
     ) -> Option<Flush> {
-        let indexes = self.extents_to_save(inode, size, range)?;
-        let is_cold = |index: &u64| !self.hot.contains_key(&Extent { inode, index: *index });
-        let cold = indexes.clone().filter(is_cold).count() as u64;
+        let chunks = self.chunks_to_save(inode, size, range)?;
+        let cold = self.hot.cold(inode, &chunks).count() as u64;
 
         // On a tight disk, the change itself decides what gives way.
-        if cold > 0 && self.can_save(cold) && self.save(file.as_fd(), inode, &indexes).is_err() {
+        if cold > 0 && self.can_save(cold) && self.save(file.as_fd(), inode, &chunks).is_err() {
             self.leave_gap();
         }
-        self.open.as_mut()?.flush_for(inode, &indexes)
+        self.open.as_mut()?.flush_for(inode, &extents_of(&chunks))
     }
 
     /// Call this before `range` of a readable file of `size` bytes is written, zeroed, cut off or added.
     pub fn before_change(&mut self, file: impl AsFd, inode: u64, size: u64, range: Range<u64>) {
-        let Some(indexes) = self.extents_to_save(inode, size, range) else { return };
+        let Some(chunks) = self.chunks_to_save(inode, size, range) else { return };
 
         // The copy must be durable before the overwrite begins.
-        let saved = self.save(file.as_fd(), inode, &indexes).and_then(|()| {
-            let flush = self.open.as_mut().and_then(|open| open.flush_for(inode, &indexes));
+        let saved = self.save(file.as_fd(), inode, &chunks).and_then(|()| {
+            let flush =
+                self.open.as_mut().and_then(|open| open.flush_for(inode, &extents_of(&chunks)));
             flush.map_or(Ok(()), |Flush { records, end }| records.sync(end))
         });
         if saved.is_err() {
@@ -174,8 +173,8 @@ impl Guard {
         }
     }
 
-    /// The indexes of the extents that must be hot for a change. None: the change destroys nothing that is guarded.
-    fn extents_to_save(&mut self, inode: u64, size: u64, range: Range<u64>) -> Option<Range<u64>> {
+    /// The indexes of the chunks that a change saves, unless they are hot. None: it destroys nothing that is guarded.
+    fn chunks_to_save(&mut self, inode: u64, size: u64, range: Range<u64>) -> Option<Range<u64>> {
         if self.open.is_none() || range.is_empty() {
             return None;
         }
@@ -189,23 +188,12 @@ impl Guard {
             return None;
         }
 
-        let changed = start / EXTENT..end.div_ceil(EXTENT);
-        let ahead = self.extents_ahead(inode, &changed);
-        Some(changed.start..old_end.div_ceil(EXTENT).min(changed.end + ahead))
-    }
+        let chunks = self.hot.widen(inode, size, start / CHUNK..end.div_ceil(CHUNK));
+        let old_chunks = old_end.next_multiple_of(EXTENT) / CHUNK;
+        let with_ahead = chunks.start..old_chunks.min(chunks.end + self.hot.ahead(inode, &chunks));
 
-    /// How many further extents share the sync of these. A database overwrites its recycled log from front to back.
-    fn extents_ahead(&self, inode: u64, indexes: &Range<u64>) -> u64 {
-        let changed_at = |index| self.hot.get(&Extent { inode, index });
-        let last = indexes.end - 1;
-        let needs_sync = changed_at(last).is_none();
-        if !needs_sync || last < AHEAD {
-            return 0;
-        }
-
-        let is_sequential = (last - AHEAD..last).all(|index| changed_at(index) == Some(&self.cuts));
-        let count = indexes.end - indexes.start + AHEAD;
-        if is_sequential && self.can_save(count) { AHEAD } else { 0 }
+        let Range { start, end } = extents_of(&with_ahead);
+        Some(if with_ahead != chunks && self.can_save(end - start) { with_ahead } else { chunks })
     }
 
     /// Whether so many more extents fit into the table of hot ones, and onto the disk.
@@ -291,15 +279,11 @@ impl Guard {
         *self.old_sizes.entry(inode).or_insert(size)
     }
 
-    /// Makes these extents hot, and writes their bytes to the open generation. It does not sync.
-    fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: &Range<u64>) -> io::Result<()> {
-        // An extent that is hot already needs no copy.
-        let extent = |index| Extent { inode, index };
-        let mut cold = indexes.end - indexes.start;
-        for (_, changed) in self.hot.range_mut(extent(indexes.start)..extent(indexes.end)) {
-            *changed = self.cuts;
-            cold -= 1;
-        }
+    /// Makes these chunks hot, and writes their bytes to the open generation. It does not sync.
+    fn save(&mut self, file: BorrowedFd<'_>, inode: u64, chunks: &Range<u64>) -> io::Result<()> {
+        // A chunk that is hot already needs no copy.
+        self.hot.on_change(inode, chunks);
+        let cold = self.hot.cold(inode, chunks).count() as u64;
         if cold == 0 {
             return Ok(());
         }
@@ -318,22 +302,11 @@ impl Guard {
 
         self.takes_space = true;
         let end_before = open.end;
-        for extent in indexes.clone().map(extent) {
-            if self.hot.contains_key(&extent) {
-                continue;
-            }
-            if self.hot.len() >= EXTENTS_MAX {
-                // A forgotten extent is saved again at its next change.
-                self.hot.clear();
-            }
-
-            let Range { start, end } = extent.bytes();
-            let mut bytes = vec![0; end.min(status.len()).saturating_sub(start) as usize];
-            file.read_exact_at(&mut bytes, start)?;
-            open.append(extent, &bytes)?;
+        for (extent, cold) in Vec::from_iter(self.hot.cold(inode, chunks)) {
+            open.append(extent, &read_chunks(&file, status.len(), extent, cold)?)?;
             open.records.on_saved(open.end);
             open.unsynced.insert(extent, open.end);
-            self.hot.insert(extent, self.cuts);
+            self.hot.on_saved(extent, cold);
         }
 
         let saved_bytes = open.end - end_before;
@@ -353,14 +326,7 @@ impl Guard {
         let count_max = HOT_BYTES_MAX.min(free_bytes(&self.folder) / 4) / EXTENT;
         let pause = now().saturating_sub(std::mem::replace(&mut self.cut_at, now()));
         let cuts_max = if pause < IDLE_AFTER { HOT_CUTS } else { 1 };
-
-        // The extents with the newest changes stay.
-        let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
-        let count = recent.len();
-        recent.retain(|(_, changed)| self.cuts - changed <= cuts_max);
-        recent.sort_by_key(|(_, changed)| *changed);
-        self.hot.extend(recent.into_iter().rev().take(count_max as usize));
-        self.hot.len() < count
+        self.hot.cool_down(cuts_max, count_max as usize)
     }
 
     /// Begins a new generation, which lists the hot extents.
@@ -369,7 +335,7 @@ impl Guard {
             self.give_up();
         }
 
-        match Open::create(&self.folder, self.hot.keys()) {
+        match Open::create(&self.folder, self.hot.extents()) {
             Ok(open) => self.open = Some(open),
             Err(_) => self.leave_gap(),
         }
@@ -470,12 +436,21 @@ impl Open {
     }
 }
 
+/// The bytes that a file of `size` bytes has in these chunks.
+fn read_chunks(file: &File, size: u64, extent: Extent, chunks: Chunks) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for Range { start, end } in chunks.bytes(extent) {
+        let filled = bytes.len();
+        bytes.resize(filled + end.min(size).saturating_sub(start) as usize, 0);
+        file.read_exact_at(&mut bytes[filled..], start)?;
+    }
+    Ok(bytes)
+}
+
 fn now() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// After a change of so many extents in a row, as many are saved in advance.
-const AHEAD: u64 = 3;
 /// The limit of the folder while no capture empties it.
 pub(super) const GENERATIONS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
 /// The limits of the two tables in memory, of about 3 MB each.
