@@ -1,7 +1,7 @@
 //! Finds changes that the service has not made: an edit by hand, or damage that the [verifier](super::Verifier) could not
 //! keep out of a scan. No scrub can find them later, because the next state has their hashes.
 //!
-//! The guard saves an extent before its first change, and scans pack each later version. So the old content of a changed
+//! The guard saves a chunk before its first change, and scans pack each later version. So the old content of a changed
 //! chunk must be in the packs, and must differ from the new content only where the log has a change.
 
 use std::cell::LazyCell;

@@ -1,4 +1,4 @@
-//! Keeps a copy of each chunk of a hot extent in the packs, because the service overwrites such a chunk without notice.
+//! Keeps a copy of each saved or changed chunk of a hot extent in the packs, because the service overwrites it without notice.
 //!
 //! A full disk or an eviction leaves extents without those copies. The next scan packs them again, so that new states
 //! are safe. The row of an extent holds its [`Copies`].
@@ -21,7 +21,7 @@ const FREE_PART: u64 = 4;
 /// This much of the free space does not count, so that a refill does not take back what an eviction has freed.
 const SPARED_BYTES: u64 = if cfg!(test) { 0 } else { 64 << 20 };
 
-/// Which chunks of a hot extent the packs have.
+/// Which of those chunks of a hot extent the packs have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Copies {
     /// Any chunk may be missing.

@@ -33,7 +33,7 @@ use crate::fs::OsFs;
 use crate::guard::{self, EXTENT, Extent, Generation};
 use crate::packs::Packs;
 use crate::scan::{Inodes, Scan, scan};
-use crate::state::{Number, View};
+use crate::state::{CHUNK, Number, View};
 use crate::tree::{Keys, Root, Trees};
 use crate::{Error, Result};
 
@@ -270,9 +270,13 @@ impl Offline {
         self.saved.get(&Extent { inode, index: offset / EXTENT })?.iter().find_map(
             |(number, at)| {
                 let mut generation = Generation::open(&self.guard, *number, 0).ok()??;
-                let start = at.start + offset % EXTENT;
-                let bytes = generation.read(start..start + chunk.len as u64).ok()?;
-                (ChunkId::of(&bytes) == chunk.id).then_some(bytes)
+                // A record may leave out earlier chunks of its extent.
+                let skipped = (0..=offset % EXTENT / CHUNK).rev();
+                let starts = skipped.map(|count| at.start + count * CHUNK);
+                starts.filter(|start| *start < at.end).find_map(|start| {
+                    let bytes = generation.read(start..start + chunk.len as u64).ok()?;
+                    (ChunkId::of(&bytes) == chunk.id).then_some(bytes)
+                })
             },
         )
     }
