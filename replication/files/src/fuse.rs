@@ -261,12 +261,12 @@ impl Filesystem for Requests {
         }
 
         let access_mode = access_mode(flags);
-        if access_mode == AccessMode::Read {
-            self.0.open_rate.count_open();
+        let is_flush = self.0.pages.is_flush(request.pid());
+        if access_mode == AccessMode::Read && !is_flush {
+            self.0.open_rate.count_open(id.0);
         }
 
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
-        let is_flush = self.0.pages.is_flush(request.pid());
         let flags = if is_flush { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
 
         match self.0.with_tree(|tree| tree.open(id.0, access_mode)) {

@@ -1,7 +1,7 @@
-//! Lets the kernel open and close files alone, for a service that opens many files to read them.
+//! Lets the kernel open and close files alone, for a service that opens its files again and again to read them.
 //!
 //! A cached file then costs no request. But the server no longer knows which files are open, and the kernel has no way
-//! back. So a database, which opens few files, keeps the requests.
+//! back. So one pass over all files, as in a backup or the recovery of a database, does not end the requests.
 //!
 //! | what the requests tell | what replaces it |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | the last close, which starts the [writeback](crate::writeback) | fanotify reports each close by a writer to this thread |
 //! | which files may have a writable mapping | all may, so the timer of the [pages](crate::pages) never stops |
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
 use std::thread;
@@ -21,7 +22,7 @@ use crate::lock;
 use crate::mount::linux_version;
 use crate::server::Server;
 
-/// Counts the opens for reading.
+/// Counts the repeated opens for reading.
 #[derive(Default)]
 pub(crate) struct OpenRate {
     window: Mutex<Window>,
@@ -31,27 +32,35 @@ pub(crate) struct OpenRate {
 #[derive(Default)]
 struct Window {
     began: Option<Instant>,
-    opens: u32,
+    /// The first files that were opened in it.
+    files: HashSet<u64>,
+    repeats: u32,
 }
 
 impl OpenRate {
-    pub(crate) fn count_open(&self) {
+    pub(crate) fn count_open(&self, id: u64) {
         let mut window = lock(&self.window);
-        if window.opens == OPENS_MIN {
+        if window.repeats == REPEATS_MIN {
             return;
         }
-
         if window.began.is_none_or(|began| began.elapsed() > WINDOW) {
-            *window = Window { began: Some(Instant::now()), opens: 0 };
+            *window = Window { began: Some(Instant::now()), ..Window::default() };
         }
-        window.opens += 1;
-        if window.opens == OPENS_MIN {
+
+        if window.files.contains(&id) {
+            window.repeats += 1;
+        } else if window.files.len() < FILES_MAX {
+            window.files.insert(id);
+        }
+        if window.repeats == REPEATS_MIN {
+            window.files = HashSet::new();
             self.became_high.notify_one();
         }
     }
 
     fn wait_until_high(&self) {
-        drop(self.became_high.wait_while(lock(&self.window), |window| window.opens < OPENS_MIN));
+        let is_low = |window: &mut Window| window.repeats < REPEATS_MIN;
+        drop(self.became_high.wait_while(lock(&self.window), is_low));
     }
 }
 
@@ -88,7 +97,11 @@ pub(crate) fn run(server: &Server, root: &Path) {
 
 /// Subscribes to the closes of files that were open for writing. That covers bind mounts, and the end of mappings.
 fn watch_closes(root: &Path) -> nix::Result<Fanotify> {
-    let event_flags = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_CLOEXEC;
+    // Each event opens its file. That must not wait for a process that holds a lease on it.
+    let event_flags = EventFFlags::O_RDONLY
+        | EventFFlags::O_NONBLOCK
+        | EventFFlags::O_LARGEFILE
+        | EventFFlags::O_CLOEXEC;
     let closes = Fanotify::init(InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC, event_flags)?;
 
     let whole_mount = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
@@ -112,8 +125,10 @@ fn close_all(server: &Server) {
     server.writeback.release_all();
 }
 
-/// So many opens for reading within [`WINDOW`] end the requests.
-const OPENS_MIN: u32 = 1000;
+/// So many repeated opens for reading within [`WINDOW`] end the requests.
+const REPEATS_MIN: u32 = 1000;
+/// How many files a window remembers.
+const FILES_MAX: usize = 4096;
 const WINDOW: Duration = Duration::from_secs(10);
 /// An older kernel can deadlock without the requests: it may evict a file whose readahead waits for the server.
 const LINUX_MIN: (u32, u32) = (6, 19);
@@ -121,3 +136,17 @@ const LINUX_MIN: (u32, u32) = (6, 19);
 const FULL_BATCH_MIN: usize = 128;
 /// The closes of this time share one wakeup.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_second_pass_over_many_files_ends_the_requests() {
+        let rate = OpenRate::default();
+        for repeats in [0, REPEATS_MIN] {
+            (0..10_000).for_each(|id| rate.count_open(id));
+            assert_eq!(lock(&rate.window).repeats, repeats);
+        }
+    }
+}

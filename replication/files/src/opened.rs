@@ -82,7 +82,8 @@ impl Files {
     /// Takes the oldest descriptors that nothing needs. A failed sync must be remembered while the kernel knows its file.
     fn trim_cache(&mut self) -> Vec<Open> {
         let mut closed = Vec::new();
-        for id in self.cached.drain(..self.cached.len().saturating_sub(CACHED_MAX)) {
+        let count = self.cached.len().saturating_sub(CACHED_MAX).min(TRIMMED_MAX);
+        for id in self.cached.drain(..count) {
             let Some(open) = self.by_id.get_mut(&id) else { continue };
             open.is_cached = false;
             if open.handles == 0 && open.failure.is_none() {
@@ -98,7 +99,7 @@ impl Open {
         self.writable && self.handles > 0
     }
 
-    /// Call this without the lock: closing a removed file frees its blocks, which takes time.
+    /// Call this without the lock of the table: closing a removed file frees its blocks, which takes time.
     fn close(self) {
         if self.evicts {
             cache::evict(&self.fd, cache::WHOLE_FILE);
@@ -282,10 +283,9 @@ impl Opened {
         files.kernel_opens || !files.mappable.is_empty()
     }
 
-    /// None: any file may be mapped.
-    pub(crate) fn mappable(&self) -> Option<BTreeSet<u64>> {
-        let files = lock(&self.0);
-        (!files.kernel_opens).then(|| files.mappable.keys().copied().collect())
+    /// The files with a read-write handle. If the kernel opens files alone, further files may be mapped.
+    pub(crate) fn mappable(&self) -> BTreeSet<u64> {
+        lock(&self.0).mappable.keys().copied().collect()
     }
 }
 
@@ -331,6 +331,8 @@ pub(crate) fn read_at(fd: &OwnedFd, offset: u64, into: &mut [u8]) -> Result<usiz
 
 /// How many descriptors stay open without a handle.
 const CACHED_MAX: usize = 128;
+/// How many of them one open closes, because it holds the lock of the tree.
+const TRIMMED_MAX: usize = 4;
 /// Further files stay cached twice.
 const APPENDED_FILES_MAX: usize = 4096;
 

@@ -115,7 +115,10 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
     // The close of a file waits for its pages. `is_flush` lets the worker recognise these opens.
     let flushing = &server.pages.flushing;
     flushing.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::SeqCst);
-    let mapped = server.opened.mappable().unwrap_or_else(mapped_by_any_process);
+    let mut mapped = server.opened.mappable();
+    if server.opened.kernel_opens() {
+        mapped.extend(mapped_by_any_process());
+    }
     for id in mapped.into_iter().filter(|id| !server.syncs.is_waiting(*id)) {
         drop(open(server, &root, id));
     }

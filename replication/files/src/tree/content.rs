@@ -19,7 +19,10 @@ impl Tree {
     /// Counts a new handle. It shares the descriptor of the other handles, if that allows this access.
     pub(crate) fn open(&mut self, id: u64, access: AccessMode) -> Result<()> {
         if !self.opened.share(id, access) {
-            self.check_descriptors()?;
+            // The kernel drops the pages of a mapping whose write fails. So an open on demand may use the reserve.
+            if !self.opened.kernel_opens() {
+                self.check_descriptors()?;
+            }
             let (fd, status) = self.open_file(id, access != AccessMode::Read)?;
             self.opened.insert(id, access, fd, status.size);
         }
