@@ -39,7 +39,9 @@ pub fn compress(plain: &[u8], effort: Effort) -> std::io::Result<(Vec<u8>, Effor
 
 /// The items of a frame from a peer. None if it is malformed, or exceeds a limit.
 pub fn unpack(frame: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let plain = zstd::bulk::decompress(frame, PLAIN_BYTES_MAX).ok()?;
+    // A buffer of the largest size would come from the kernel each time, page by page.
+    let stated = zstd::zstd_safe::get_frame_content_size(frame).ok()?.unwrap_or(u64::MAX);
+    let plain = zstd::bulk::decompress(frame, stated.min(PLAIN_BYTES_MAX as u64) as usize).ok()?;
     let (mut rest, mut items) = (&plain[..], Vec::new());
     while let Some((length, after)) = rest.split_first_chunk().filter(|_| items.len() < ITEMS_MAX) {
         let item;
