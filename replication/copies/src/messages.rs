@@ -52,6 +52,7 @@ use hedgerow_core::base::bounded::{Blob, List, Text};
 use hedgerow_core::base::codec::{self, CodecError};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_files::direct::noise::Suite;
 use hedgerow_network::swarm::BulkStream;
 use hedgerow_replication::delta::HEAD_BYTES_MAX;
 use hedgerow_replication::transfer::SEGMENTS_MAX;
@@ -110,7 +111,7 @@ pub enum Request {
     /// The transfer of a state in place is over.
     Finished,
     /// The answer to [`Response::WantsLink`]. None: the receiver cannot listen at that address.
-    Offer(Option<link::Offer>),
+    Offer(Option<(link::Offer, Suite)>),
 }
 
 /// A part of a state in place. The answer is a frame with one [item](items) for each element.
@@ -205,8 +206,8 @@ pub enum Response {
     },
     /// Asks for a [link] at this address of the receiver.
     WantsLink(IpAddr),
-    /// Whether the sender has connected to the offered port.
-    Linked(bool),
+    /// The encryption of the link. None: the sender cannot connect to the offered port.
+    Linked(Option<Suite>),
 }
 
 /// The code of a [`Response::Refused`].
@@ -320,7 +321,7 @@ impl Incoming {
 
     async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match &mut self.link {
-            Some(link) => link.read(into).await,
+            Some(link) => link.read_while_open(&mut self.stream, into).await,
             None => self.stream.read(into).await,
         }
     }

@@ -3,8 +3,8 @@
 //! ```text
 //! receiver                          sender
 //!                               ◀── WantsLink(address of the receiver)
-//!   Offer(port and key, or none) ──▶
-//!                               ◀── Linked(whether it has connected)
+//!   Offer(port, key, cipher, or none) ──▶
+//!                               ◀── Linked(the common cipher, or none)
 //! ```
 //!
 //! Then both run the Noise handshake of the [direct link](hedgerow_files::direct), and all further messages use it.
@@ -15,14 +15,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_files::direct::noise::{CONTENT_BYTES_MAX, LENGTH_BYTES, Role, TAG_BYTES, invalid};
+use futures::AsyncReadExt as _;
+use hedgerow_files::direct::noise::{
+    CONTENT_BYTES_MAX, LENGTH_BYTES, Role, Suite, TAG_BYTES, invalid,
+};
 use hedgerow_files::direct::{Key, noise};
 use serde::{Deserialize, Serialize};
 use snow::StatelessTransportState;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError};
 
@@ -31,6 +34,8 @@ pub(crate) const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after an attempt to make a link. It doubles after each failure.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(2);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The end of a stream may overtake the last bytes of its link.
+const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// On a slower path, a link would save little time.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 /// A firewall that drops the packets delays a transfer by this much.
@@ -47,6 +52,9 @@ pub struct Offer {
 
 /// Listens at the address `ip` of this board. Behind a NAT, the peer names an address that this board does not have.
 pub(crate) async fn listen(ip: IpAddr) -> io::Result<(TcpListener, Offer)> {
+    if ip.is_unspecified() {
+        return Err(ErrorKind::AddrNotAvailable.into());
+    }
     let listener = TcpListener::bind((ip, 0)).await?;
     let offer = Offer { port: listener.local_addr()?.port(), key: Key::random() };
     Ok((listener, offer))
@@ -72,13 +80,14 @@ pub(crate) async fn ask(
     let Some(Request::Offer(offer)) = incoming.receive(SILENCE_TIMEOUT).await? else {
         return Err(io::Error::from(ErrorKind::UnexpectedEof).into());
     };
-    let Some(Offer { port, key }) = offer else { return Ok(false) };
+    let Some((Offer { port, key }, suite)) = offer else { return Ok(false) };
+    let suite = suite.min(Suite::fastest());
 
     let socket = connect((ip, port).into()).await;
-    outgoing.send(&Response::Linked(socket.is_ok())).await?;
+    outgoing.send(&Response::Linked(socket.is_ok().then_some(suite))).await?;
     let Ok(socket) = socket else { return Ok(false) };
 
-    let (reader, writer) = timeout(ACCEPT_TIMEOUT, secure(socket, &key, Role::Initiator))
+    let (reader, writer) = timeout(ACCEPT_TIMEOUT, secure(socket, &key, suite, Role::Initiator))
         .await
         .map_err(io::Error::from)??;
     (incoming.link, outgoing.link) = (Some(reader), Some(writer));
@@ -94,25 +103,31 @@ pub(crate) async fn answer(
     let Ok((listener, offer)) = listen(ip).await else {
         return outgoing.send(&Request::Offer(None)).await;
     };
-    outgoing.send(&Request::Offer(Some(offer))).await?;
+    outgoing.send(&Request::Offer(Some((offer, Suite::fastest())))).await?;
 
-    match incoming.receive(SILENCE_TIMEOUT).await? {
-        Some(Response::Linked(true)) => {}
-        Some(Response::Linked(false)) => return Ok(()),
+    let suite = match incoming.receive(SILENCE_TIMEOUT).await? {
+        Some(Response::Linked(Some(suite))) => suite,
+        Some(Response::Linked(None)) => return Ok(()),
         Some(_) => return Err(WireError::Garbled("no answer to the offer of a link".to_owned())),
         None => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
-    }
+    };
 
-    let accept = async { secure(listener.accept().await?.0, &offer.key, Role::Responder).await };
+    let accept =
+        async { secure(listener.accept().await?.0, &offer.key, suite, Role::Responder).await };
     let (reader, writer) = timeout(ACCEPT_TIMEOUT, accept).await.map_err(io::Error::from)??;
     (incoming.link, outgoing.link) = (Some(reader), Some(writer));
     Ok(())
 }
 
 /// Runs the handshake, in which both ends prove the key.
-async fn secure(mut socket: TcpStream, key: &Key, role: Role) -> io::Result<(Reader, Writer)> {
+async fn secure(
+    mut socket: TcpStream,
+    key: &Key,
+    suite: Suite,
+    role: Role,
+) -> io::Result<(Reader, Writer)> {
     socket.set_nodelay(true)?;
-    let mut state = noise::begin_handshake(key, role)?;
+    let mut state = noise::begin_handshake(key, suite, role)?;
 
     // Each message has a public key and a tag. The library wants space for one more tag than it writes.
     let mut message = [0; noise::HANDSHAKE_BYTES + TAG_BYTES];
@@ -135,6 +150,7 @@ async fn secure(mut socket: TcpStream, key: &Key, role: Role) -> io::Result<(Rea
         nonce: 0,
         received: Buffer::default(),
         content: Buffer::default(),
+        ends_at: None,
     };
     Ok((reader, Writer { socket: to, ciphers, nonce: 0, messages: Vec::new() }))
 }
@@ -173,6 +189,8 @@ pub(super) struct Reader {
     received: Buffer,
     /// The rest of a message that was longer than the caller's buffer.
     content: Buffer,
+    /// Known when the stream has ended.
+    ends_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -182,8 +200,28 @@ struct Buffer {
 }
 
 impl Reader {
+    /// As [`Reader::read`], but it fails soon after `stream` has ended. So a link ends when the mesh disconnects its peer.
+    pub(super) async fn read_while_open(
+        &mut self,
+        stream: &mut (impl futures::AsyncRead + Unpin),
+        into: &mut [u8],
+    ) -> io::Result<usize> {
+        let mut unexpected = [0];
+        if self.ends_at.is_none() {
+            tokio::select! {
+                biased;
+                _ = stream.read(&mut unexpected) => self.ends_at = Some(Instant::now() + LAST_BYTES_TIMEOUT),
+                read = self.read(into) => return read,
+            }
+        }
+
+        let ended = || io::Error::from(ErrorKind::ConnectionAborted);
+        let ends_at = self.ends_at.filter(|at| Instant::now() < *at).ok_or_else(ended)?;
+        timeout_at(ends_at, self.read(into)).await.map_err(|_| ended())?
+    }
+
     /// Reads some bytes. 0: the connection has ended. A call that is cancelled loses nothing.
-    pub(super) async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.content.unread.is_empty() {
             let Some(range) = self.received.take_message() else {
                 if self.receive().await? == 0 {
@@ -245,8 +283,12 @@ mod tests {
         let (listener, offer) = listen(Ipv4Addr::LOCALHOST.into()).await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (far, key) = (listener.accept().await.unwrap().0, key_of_sender.unwrap_or(offer.key));
-        tokio::join!(secure(near, &key, Role::Initiator), secure(far, &offer.key, Role::Responder))
-            .into()
+        let suite = Suite::fastest();
+        tokio::join!(
+            secure(near, &key, suite, Role::Initiator),
+            secure(far, &offer.key, suite, Role::Responder)
+        )
+        .into()
     }
 
     #[tokio::test]
@@ -268,6 +310,21 @@ mod tests {
                 all
             };
             assert!(tokio::join!(send, receive).1 == sent, "{write}, {read}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_link_ends_soon_after_its_stream() {
+        let [(_, mut writer), (mut reader, _back)] = pair(None).await.map(Result::unwrap);
+        let (mut ended, mut buffer) = (futures::io::empty(), [0; 99]);
+        writer.write_all(b"last").await.unwrap();
+        assert_eq!(reader.read_while_open(&mut ended, &mut buffer).await.unwrap(), 4);
+
+        for _ in 0..2 {
+            let read =
+                timeout(SILENCE_TIMEOUT, reader.read_while_open(&mut ended, &mut buffer)).await;
+            assert_eq!(read.unwrap().unwrap_err().kind(), ErrorKind::ConnectionAborted);
+            writer.write_all(b"late").await.unwrap();
         }
     }
 

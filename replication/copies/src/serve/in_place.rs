@@ -81,6 +81,7 @@ impl Sending<'_> {
             self.server.links.try_link((self.peer, ip), incoming, outgoing).await?;
         }
         outgoing.send(&root).await?;
+        let began = Instant::now();
 
         // The first frame counts as an answer that has not begun.
         let flow = Flow {
@@ -113,7 +114,10 @@ impl Sending<'_> {
             never = make => never,
         };
         self.server.compression.set_progress(&self.feed(), None);
-        ended
+        if outgoing.has_link() {
+            self.server.links.on_transfer(self.peer, matches!(ended, Ok(true)), began.elapsed());
+        }
+        ended.map(drop)
     }
 
     /// Compares the wanted state with the newest one that both boards have.
@@ -145,14 +149,14 @@ impl Sending<'_> {
         Ok(Beginning { root: Response::Root { hash, base, has_deltas }, frame, deltas, is_large })
     }
 
-    /// Handles the receiver's messages until it has finished: credit for consumed bytes, reports of progress, and
-    /// pulls, which are queued in `asked`.
+    /// Handles the receiver's messages: credit for consumed bytes, reports of progress, and pulls, which are queued in
+    /// `asked`. Returns whether the receiver has finished, and has not just closed the stream.
     async fn read_requests(
         &self,
         incoming: &mut Incoming,
         flow: &Flow<'_>,
         asked: &mpsc::Sender<Pull>,
-    ) -> Result<(), WireError> {
+    ) -> Result<bool, WireError> {
         let garbled = |what: &str| WireError::Garbled(what.to_owned());
         let (mut consumed, mut advanced_at) = (0, Instant::now());
         loop {
@@ -176,7 +180,8 @@ impl Sending<'_> {
                     is_stalled = !advances;
                     self.server.compression.set_progress(&self.feed(), progress);
                 }
-                Some(Request::Finished) | None => return Ok(()),
+                Some(Request::Finished) => return Ok(true),
+                None => return Ok(false),
                 Some(_) => return Err(garbled("not a request for a state in place")),
             }
             self.is_stalled.store(is_stalled, Ordering::Relaxed);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Digest16;
 use hedgerow_files::direct::Key;
+use hedgerow_files::direct::noise::Suite;
 use hedgerow_replication::delta::{DeltaReceiver, Head};
 use hedgerow_volume::scan::Scan;
 
@@ -181,9 +182,9 @@ async fn a_target_that_cannot_be_reached_or_knows_no_link_stays_on_its_stream() 
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind((ip, 0).into()).unwrap();
     let offer = Offer { port: closed.local_addr().unwrap().port(), key: Key::random() };
-    channel.outgoing.send(&Request::Offer(Some(offer))).await.unwrap();
+    channel.outgoing.send(&Request::Offer(Some((offer, Suite::Aes)))).await.unwrap();
 
-    assert_eq!(next(&mut channel).await, Response::Linked(false));
+    assert_eq!(next(&mut channel).await, Response::Linked(None));
     assert!(matches!(next(&mut channel).await, Response::Root { .. }));
 }
 

@@ -16,8 +16,6 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 use crate::wire::NO_WAIT;
 
-/// Both ends prove the shared key. ChaCha20 is fast also on boards without AES instructions.
-const PROTOCOL: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const PROLOGUE: &[u8] = b"hedgerow direct link 1";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The prefix of a message.
@@ -57,6 +55,38 @@ pub enum Role {
     Responder,
 }
 
+/// How the messages of a link are encrypted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Suite {
+    /// It is fast on each processor.
+    ChaCha,
+    /// It is faster, but only with the instructions for it.
+    Aes,
+}
+
+impl Suite {
+    /// The best one for this processor. Two boards take the lower of theirs.
+    pub fn fastest() -> Self {
+        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("aes") && is_x86_feature_detected!("pclmulqdq") {
+            return Self::Aes;
+        }
+        #[cfg(target_arch = "aarch64")]
+        if std::arch::is_aarch64_feature_detected!("aes") {
+            return Self::Aes;
+        }
+        Self::ChaCha
+    }
+
+    /// Both ends prove the shared key.
+    fn protocol(self) -> &'static str {
+        match self {
+            Self::ChaCha => "Noise_NNpsk0_25519_ChaChaPoly_SHA256",
+            Self::Aes => "Noise_NNpsk0_25519_AESGCM_SHA256",
+        }
+    }
+}
+
 /// What both directions share.
 struct Channel {
     socket: TcpStream,
@@ -94,8 +124,9 @@ pub(super) fn handshake(
 }
 
 /// The state of a handshake that has no message yet.
-pub fn begin_handshake(key: &Key, role: Role) -> io::Result<HandshakeState> {
-    let builder = Builder::with_resolver(PROTOCOL.parse().map_err(invalid)?, Box::new(Resolver));
+pub fn begin_handshake(key: &Key, suite: Suite, role: Role) -> io::Result<HandshakeState> {
+    let protocol = suite.protocol().parse().map_err(invalid)?;
+    let builder = Builder::with_resolver(protocol, Box::new(Resolver));
     let state = builder.prologue(PROLOGUE).and_then(|it| it.psk(0, &key.0)).and_then(match role {
         Role::Initiator => Builder::build_initiator,
         Role::Responder => Builder::build_responder,
@@ -114,7 +145,7 @@ fn exchange_keys(
     socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     set_socket_send_buffer_size(socket, SEND_BUFFER_BYTES)?;
 
-    let mut state = begin_handshake(key, role)?;
+    let mut state = begin_handshake(key, Suite::ChaCha, role)?;
     while !state.is_handshake_finished() {
         if state.is_my_turn() {
             write_message(reader.get_ref(), HANDSHAKE_BYTES, |into| {
