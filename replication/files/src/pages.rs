@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,7 +20,7 @@ use std::{fs, io};
 
 use hedgerow_replication::capture::shared_mappings;
 use hedgerow_sys::beneath::Folder;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, StatxFlags};
 use rustix::thread::gettid;
 
 use crate::server::Server;
@@ -141,13 +141,19 @@ fn open(server: &Server, root: &Folder, id: u64) -> Option<OwnedFd> {
 }
 
 fn open_path(root: &Folder, path: &Path, id: u64) -> io::Result<OwnedFd> {
-    let pinned = root.pin(path)?;
-    if !pinned.status().is_file() || rustix::fs::fstat(&pinned)?.st_ino != id {
+    let only_path = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let pinned =
+        root.at(path, |parent, name| rustix::fs::openat(parent, name, only_path, Mode::empty()))?;
+
+    // A fresh status would wait for a write of the file. That may wait for a capture, which waits for this thread.
+    let cached = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    let status = rustix::fs::statx(&pinned, c"", cached, StatxFlags::TYPE | StatxFlags::INO)?;
+    if !FileType::from_raw_mode(status.stx_mode.into()).is_file() || status.stx_ino != id {
         return Err(io::ErrorKind::NotFound.into());
     }
 
     // `/proc/self` has the descriptors of the other threads.
-    let fd_path = format!("/proc/thread-self/fd/{}", pinned.as_fd().as_raw_fd());
+    let fd_path = format!("/proc/thread-self/fd/{}", pinned.as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(fd_path, flags, Mode::empty())?)
 }

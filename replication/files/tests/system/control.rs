@@ -203,3 +203,33 @@ fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
     sync.join().unwrap().unwrap();
     served.assert_replays();
 }
+
+#[test]
+fn an_upload_that_waits_for_the_standby_blocks_no_flush() {
+    let Some(mut fixture) = Fixture::new() else { return };
+    fixture.settings.every_ms = 600_000;
+    let served = fixture.serve();
+    let (file, backing) = (open(served.path("file")).unwrap(), served.backing());
+    file.set_len(4096).unwrap();
+    let mut pages = map(&file);
+
+    let follower = served.follow();
+    let mut upload = File::create(served.path("upload")).unwrap();
+    // The end of each write makes the cached status of the file stale.
+    let upload =
+        thread::spawn(move || (0..80).try_for_each(|_| upload.write_all(&vec![7; 256 << 10])));
+    follower.until(|progress| progress.ticket == 2);
+
+    // After each flush, the server wants to drop the appended pages from the cache.
+    for value in 1..=2 {
+        pages.fill(value);
+        eventually(|| {
+            served.control.flush().unwrap();
+            backing.read("file", 4096).unwrap() == pages[..]
+        });
+    }
+    eventually(|| {
+        follower.answer(u64::MAX);
+        upload.is_finished()
+    });
+}
