@@ -51,6 +51,8 @@ struct Flow<'a> {
     /// Requests whose answer has not begun.
     unanswered: AtomicUsize,
     in_flight: Mutex<InFlight>,
+    /// When the receiver has last consumed bytes.
+    consumed_at: Mutex<Instant>,
 }
 
 /// What a transfer begins with.
@@ -81,7 +83,6 @@ impl Sending<'_> {
             self.server.links.try_link((self.peer, ip), incoming, outgoing).await?;
         }
         outgoing.send(&root).await?;
-        let began = Instant::now();
 
         // The first frame counts as an answer that has not begun.
         let flow = Flow {
@@ -90,6 +91,7 @@ impl Sending<'_> {
             alive: Notify::new(),
             unanswered: AtomicUsize::new(1),
             in_flight: Mutex::default(),
+            consumed_at: Mutex::new(Instant::now()),
         };
         let ((asked, mut pulls), (made, frames)) = (mpsc::channel(PULLS_MAX), mpsc::channel(1));
         let make = async {
@@ -115,7 +117,8 @@ impl Sending<'_> {
         };
         self.server.compression.set_progress(&self.feed(), None);
         if outgoing.has_link() {
-            self.server.links.on_transfer(self.peer, matches!(ended, Ok(true)), began.elapsed());
+            let idle_for = crate::locked(&flow.consumed_at).elapsed();
+            self.server.links.on_transfer(self.peer, matches!(ended, Ok(true)), idle_for);
         }
         ended.map(drop)
     }
@@ -150,7 +153,7 @@ impl Sending<'_> {
     }
 
     /// Handles the receiver's messages: credit for consumed bytes, reports of progress, and pulls, which are queued in
-    /// `asked`. Returns whether the receiver has finished, and has not just closed the stream.
+    /// `asked`. Returns true after [`Request::Finished`], and false if the stream ends before that.
     async fn read_requests(
         &self,
         incoming: &mut Incoming,
@@ -164,6 +167,7 @@ impl Sending<'_> {
             match incoming.receive(WORK_MAX).await? {
                 Some(Request::Consumed(total)) if total > consumed => {
                     consumed = total;
+                    *crate::locked(&flow.consumed_at) = Instant::now();
                     on_credit(&flow.pace, &flow.credit, total)?;
                     flow.in_flight().on_consumed(total, |bytes, busy| {
                         self.server.compression.on_delivered(&self.feed(), bytes, busy);

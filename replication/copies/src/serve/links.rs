@@ -45,10 +45,10 @@ impl Links {
     }
 
     /// Call this when a transfer on a link has ended. A path that drops long packets passes the handshake, and then stalls.
-    pub(super) fn on_transfer(&self, peer: NodeId, is_finished: bool, took: Duration) {
+    pub(super) fn on_transfer(&self, peer: NodeId, is_finished: bool, idle_for: Duration) {
         if is_finished {
             locked(&self.0).remove(&peer);
-        } else if took > SILENCE_TIMEOUT / 2 {
+        } else if idle_for > SILENCE_TIMEOUT / 2 {
             self.pause(peer, PAUSE_AFTER_STALL);
         }
     }
