@@ -21,7 +21,7 @@ const FREE_PART: u64 = 4;
 /// This much of the free space does not count, so that a refill does not take back what an eviction has freed.
 const SPARED_BYTES: u64 = if cfg!(test) { 0 } else { 64 << 20 };
 
-/// Which of those chunks of a hot extent the packs have.
+/// Which of the saved or changed chunks of a hot extent the packs have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Copies {
     /// Any chunk may be missing.
