@@ -14,14 +14,59 @@ pub const PLAIN_BYTES_MAX: usize = CHUNKS_MAX * (4 + CHUNK as usize);
 /// The longest frame.
 pub const PACKED_BYTES_MAX: usize = PLAIN_BYTES_MAX + PLAIN_BYTES_MAX / 128;
 
+/// A shorter frame is compressed without a test, and so is one whose items are shorter on average.
+const SAMPLED_BYTES_MIN: usize = 256 << 10;
+const SAMPLED_ITEM_BYTES_MIN: usize = 4 << 10;
+const SAMPLE_BYTES: usize = 256;
+
 /// Makes a frame. Also returns the compression level that was used.
 pub fn pack(items: &[Vec<u8>], effort: Effort) -> std::io::Result<(Vec<u8>, Effort)> {
-    let mut plain = Vec::with_capacity(items.iter().map(|it| 4 + it.len()).sum());
+    let plain_bytes = items.iter().map(|it| 4 + it.len()).sum();
+    let is_bulk = plain_bytes >= SAMPLED_BYTES_MIN.max(items.len() * SAMPLED_ITEM_BYTES_MIN);
+    // Samples miss repeats that are far apart. Only a slow link is worth the search for them.
+    if is_bulk && effort < Effort::Smallest && is_incompressible(items)? {
+        return Ok((store(items, plain_bytes), Effort::Fastest));
+    }
+
+    let mut plain = Vec::with_capacity(plain_bytes);
     for item in items {
         plain.extend_from_slice(&(item.len() as u32).to_le_bytes());
         plain.extend_from_slice(item);
     }
     compress(&plain, effort)
+}
+
+/// Judges by a sample of each chunk. Its place varies, because the pages of a database have their free space at one place.
+fn is_incompressible(items: &[Vec<u8>]) -> std::io::Result<bool> {
+    const STRIDE: usize = 39 * SAMPLE_BYTES;
+
+    let mut sample = Vec::new();
+    for (number, chunk) in items.iter().flat_map(|item| item.chunks(CHUNK as usize)).enumerate() {
+        let start = number * STRIDE % chunk.len();
+        sample.extend_from_slice(&chunk[start..chunk.len().min(start + SAMPLE_BYTES)]);
+    }
+    Ok(zstd::bulk::compress(&sample, 1)?.len() >= sample.len())
+}
+
+/// A zstd frame of raw blocks (RFC 8878, section 3.1.1). The library would need two more buffers of that size.
+fn store(items: &[Vec<u8>], plain_bytes: usize) -> Vec<u8> {
+    /// The magic number, and a descriptor for a single segment whose size takes four bytes.
+    const HEADER: [u8; 5] = [0x28, 0xb5, 0x2f, 0xfd, 0xa0];
+    const EMPTY_LAST_BLOCK: [u8; 3] = [1, 0, 0];
+    const BLOCK_BYTES_MAX: usize = 128 << 10;
+
+    let mut frame = Vec::with_capacity(plain_bytes + plain_bytes / 128);
+    frame.extend(HEADER);
+    frame.extend((plain_bytes as u32).to_le_bytes());
+    for item in items {
+        let length = (item.len() as u32).to_le_bytes();
+        for block in std::iter::once(&length[..]).chain(item.chunks(BLOCK_BYTES_MAX)) {
+            frame.extend(&((block.len() as u32) << 3).to_le_bytes()[..3]);
+            frame.extend_from_slice(block);
+        }
+    }
+    frame.extend(EMPTY_LAST_BLOCK);
+    frame
 }
 
 /// Compresses bytes with zstd. Also returns the compression level that was used.
@@ -78,5 +123,19 @@ mod tests {
         for items in [vec![vec![]; ITEMS_MAX + 1], vec![vec![0; PLAIN_BYTES_MAX]]] {
             assert!(unpack(&pack(&items, Effort::Fastest).unwrap().0).is_none());
         }
+    }
+
+    #[test]
+    fn only_incompressible_items_are_stored_as_they_are() {
+        let random = |seed, length| hedgerow_testkit::random_bytes(seed, length);
+        let mut items = Vec::from_iter((0..64).map(|seed| random(seed, CHUNK as usize)));
+        items.extend([Vec::new(), random(99, 300_000)]);
+        let (stored, _) = pack(&items, Effort::Fastest).unwrap();
+        let plain_bytes = items.iter().map(|it| 4 + it.len()).sum();
+        assert!(stored == store(&items, plain_bytes) && unpack(&stored).unwrap() == items);
+
+        items[..64].iter_mut().for_each(|chunk| chunk[15_000..].fill(0));
+        let (packed, _) = pack(&items, Effort::Fastest).unwrap();
+        assert!(packed.len() < plain_bytes - 80_000 && unpack(&packed).unwrap() == items);
     }
 }
