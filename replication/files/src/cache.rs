@@ -6,7 +6,8 @@
 //! | appended | the backing file's | it is dirty, and the next capture reads it |
 //! | of a file that is open to read and write | both | a database reads one, and its writes are trimmed against the other |
 //!
-//! `FOPEN_DIRECT_IO` for writers would save a copy, too. But older kernels then leave stale pages to the readers.
+//! `FOPEN_DIRECT_IO` for writers would save a copy, too. But a mapping of the same page could then undo a write, and
+//! kernels before 6.19 leave stale pages to the readers.
 
 use std::num::NonZeroU64;
 use std::ops::Range;

@@ -12,7 +12,9 @@ pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
         let (start, end) = (index * BLOCK_BYTES, index * BLOCK_BYTES + block.len());
         let before = old.get(start..end.min(old.len())).unwrap_or_default();
         let (overlap, appended) = block.split_at(before.len());
-        if overlap == before && appended == &[0; BLOCK_BYTES][..appended.len()] {
+        // `memcmp` of an empty slice touches an unmapped address, which is slow on processors with AVX-512.
+        let is_overlap_same = before.is_empty() || overlap == before;
+        if is_overlap_same && appended == &[0; BLOCK_BYTES][..appended.len()] {
             continue;
         }
 
