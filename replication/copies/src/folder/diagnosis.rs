@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use hedgerow_core::service::containers::VOLUMES;
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Kind};
 use hedgerow_sys::threads::SpawnThread as _;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
@@ -81,7 +81,8 @@ pub fn fault(service: &Path, log: LogFolder) -> Option<String> {
 #[doc(hidden)]
 pub fn unused_link(service: &Path) -> Option<String> {
     let link = service.join("state");
-    let is_unused = link.is_symlink() && EpochMarker::read(service).ok()??.state == VOLUMES;
+    let is_link = Folder::open(service).ok()?.status("state").ok()?.kind == Kind::Link;
+    let is_unused = is_link && EpochMarker::read(service).ok()??.state == VOLUMES;
     is_unused.then(|| {
         format!(
             "its containers do not use the link {}. To keep their data on another disk, stop the service, move its folder \
