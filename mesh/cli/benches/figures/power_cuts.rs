@@ -35,10 +35,8 @@ pub(crate) fn databases() {
     let only = std::env::var("HEDGEROW_ONLY").unwrap_or_default();
     for (name, user) in DATABASES.into_iter().filter(|(name, _)| name.contains(&only)) {
         let Some(mut run) = Run::start(name, user) else { return };
-        // This mode does not sync its last step. So the active's own disk may lack the last commit, as without Hedgerow.
-        let kinds = if name == "sqlite-rollback" { 2 } else { 3 };
         for seed in 0..CUTS {
-            run.cut(seed, kinds);
+            run.cut(name, seed);
             eprintln!("{name}: cut {seed} has lost nothing");
         }
         run.until_protected();
@@ -76,14 +74,21 @@ impl Run {
     }
 
     /// The kinds, in turn: the active dies; both boards die, and the standby returns first; both die, and the active returns first.
-    fn cut(&mut self, seed: u64, kinds: usize) {
+    fn cut(&mut self, name: &str, seed: u64) {
+        // This mode does not sync its last step. So the active's own disk may lack the last commit, as without Hedgerow.
+        let kind = seed as usize % if name == "sqlite-rollback" { 2 } else { 3 };
+        // MariaDB 10.11.19 does not repair a torn first page of a table, also on a plain ext4.
+        let starts_on_torn_pages = name == "mariadb" && kind == 2;
+        let unflushed =
+            if starts_on_torn_pages { Unflushed::Lost } else { Unflushed::Torn { seed } };
+
         let (active, standby) = self.until_protected();
         // So the cuts hit all steps of a capture, a transfer and a fold.
         self.mesh.boards[OBSERVER].try_json(&["checkpoint", "db"]);
         sleep(Duration::from_millis(8 * u64::from(random_bytes(seed, 1)[0])));
         let all: [&[usize]; 3] = [&[active], &[standby, active], &[active, standby]];
-        let dead = all[seed as usize % kinds];
-        self.mesh.cut_power(dead, Unflushed::Torn { seed });
+        let dead = all[kind];
+        self.mesh.cut_power(dead, unflushed);
         let (starts, (last, first)) = (self.starts(), dead.split_last().unwrap());
         first.iter().for_each(|&board| self.mesh.boot(board));
         until_within("the database starts again", SLOW, || self.starts() > starts);
