@@ -1,7 +1,7 @@
 //! Lets the kernel open and close files alone, for a service that opens its files again and again to read them.
 //!
 //! A cached file then costs no request. But the server no longer knows which files are open, and the kernel has no way
-//! back. So one pass over all files, as in a backup or the recovery of a database, does not end the requests.
+//! back. So one scan of all files, as in a backup or the recovery of a database, does not end the requests.
 //!
 //! | what the requests tell | what replaces it |
 //! |---|---|
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_second_pass_over_many_files_ends_the_requests() {
+    fn only_a_second_scan_of_many_files_ends_the_requests() {
         let rate = OpenRate::default();
         for repeats in [0, REPEATS_MIN] {
             (0..10_000).for_each(|id| rate.count_open(id));
