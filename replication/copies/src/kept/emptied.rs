@@ -53,13 +53,13 @@ pub fn describe(store: &Path, service: &str, runs_here: bool) -> Option<String> 
         |StateSize { files, bytes, .. }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
     let state = format!("{}.{}", id.epoch.0, id.seq);
     let back = match runs_here {
-        true => format!("`hedgerow restore {service} --at {state}` brings it back"),
-        false => "the board that runs the service can restore it".to_owned(),
+        true => format!("`hedgerow restore {service} --at {state}` brings them back"),
+        false => "the board that runs the service can restore them".to_owned(),
     };
     let note: PathBuf = store.join(NOTE);
     Some(format!(
-        "most of its data is gone: it had {}, and then {}. This board keeps the full state {state}: {back}. If that \
-         is intended, remove {}, and that file on the other board of the service",
+        "most of its files or bytes are gone: it had {}, and then {}. This board keeps the full state {state}: {back}. If that \
+         is intended, remove {}, also on any other board that has this file",
         amount(had),
         amount(left),
         note.display()

@@ -224,7 +224,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     assert_eq!(stored_states(&queue).await, [id(3, 1), id(3, 5), id(3, 6)]);
     let why = describe().unwrap();
     assert!(
-        why.starts_with("most of its data is gone: it had 50 files")
+        why.starts_with("most of its files or bytes are gone: it had 50 files")
             && why.contains("hedgerow restore shop --at 3.1"),
         "{why}"
     );
