@@ -76,6 +76,7 @@ pub(super) async fn choose(
     }
 
     let can_move = by_move && runs && present.standby.is_some();
+    // If the history is unknown, the active finds that out itself, and skips the trial.
     let changes_state =
         draft.history.current().is_some_and(|old| old.spec.state.is_some() != spec.state.is_some());
     // Nobody has asked for a moved tag, so its order does not wait for a standby.
@@ -203,19 +204,11 @@ async fn await_result(
             continue;
         }
 
-        // An order that changes nothing leaves the result of an earlier trial in place.
-        let is_own_result = runs_other || view.spec.is_none() && has_changed;
-        if is_own_result && let Some(Update::Reverted(why)) = &view.update {
-            return Err(Error::Reverted { name, why: why.to_string() });
+        if let Some(why) = revert_reason(before, &view, version, has_changed) {
+            return Err(Error::Reverted { name, why });
         }
         if was_tried && runs_other {
             break;
-        }
-
-        // A board of release 0.4.0 continues with the old version, but reports no trial.
-        let runs_old = runs_other && view.spec == before.spec;
-        if runs_old && view.current && view.epoch > before.epoch {
-            return Err(Error::Reverted { name, why: "another board has taken over".to_owned() });
         }
         if is_stuck {
             let program = &session.program;
@@ -230,6 +223,27 @@ async fn await_result(
 
     let message = format!("another command has ended the trial of {name}");
     Err(Error::NotRunning { message, instance: None })
+}
+
+/// Why the old version runs instead of `version`, if the boards have returned to it. `has_changed`: the instance has
+/// differed from `before` since the order.
+fn revert_reason(
+    before: &InstanceView,
+    after: &InstanceView,
+    version: Digest16,
+    has_changed: bool,
+) -> Option<String> {
+    // An order that changes nothing leaves the result of an earlier trial in place.
+    let runs_other = after.spec.is_some_and(|runs| runs != version);
+    let is_own_result = runs_other || after.spec.is_none() && has_changed;
+    if is_own_result && let Some(Update::Reverted(why)) = &after.update {
+        return Some(why.to_string());
+    }
+
+    // A board of release 0.4.0 reports no trial. Neither does a board that takes over after the return.
+    let runs_old = runs_other && after.spec == before.spec;
+    (runs_old && after.current && after.epoch > before.epoch)
+        .then(|| "another board has taken over".to_owned())
 }
 
 /// Tells the user whether a version has had the trial that was chosen for it. The boards skip a trial if they have no
@@ -316,4 +330,24 @@ pub(super) fn writable_local_paths(spec: &ServiceSpec) -> BTreeSet<String> {
     let paths = writable
         .filter_map(|it| if let Source::Board(path) = it.source { Some(path) } else { None });
     paths.filter(|path| !path.ends_with(".sock")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_old_version_in_a_later_epoch_is_a_return_and_a_third_version_is_none() {
+        let view = |version, epoch| InstanceView {
+            spec: Some(Digest16([version; 16])),
+            epoch,
+            current: true,
+            ..InstanceView::default()
+        };
+        let reason = |after| revert_reason(&view(1, 4), &after, Digest16([2; 16]), true);
+
+        assert_eq!(reason(view(1, 6)).as_deref(), Some("another board has taken over"));
+        assert_eq!(reason(view(2, 5)), None);
+        assert_eq!(reason(view(3, 5)), None);
+    }
 }
