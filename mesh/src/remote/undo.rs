@@ -23,7 +23,7 @@ const LISTING_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Question {
     /// Whether the board shall read its revisions for [`Listing::advice`].
     pub(crate) wants_advice: bool,
-    /// Whether the board shall measure [`Listing::stored_bytes`].
+    /// Whether the board shall drop the states that it has lost, and measure [`Listing::stored_bytes`].
     pub(crate) wants_space: bool,
 }
 

@@ -107,11 +107,7 @@ impl Client {
                 let data_folder = PathBuf::from(&*self.home);
                 self.read_disk(move |_| reclaim_space_for_plain_services(&data_folder)).await;
                 for instance in self.scrubbed_instances().await {
-                    if let Err(error) =
-                        self.scrub_job(&instance, |worker| worker.storage.check_guard()).await
-                    {
-                        tracing::warn!(%instance, error.message, "some of its listed states may be lost");
-                    }
+                    self.drop_lost_states(&instance).await;
                     if let Err(error) =
                         self.scrub_job(&instance, |worker| worker.storage.check_history()).await
                     {
@@ -124,6 +120,13 @@ impl Client {
             }
         };
         tokio::join!(passes, suspects, self.repair_for_services(), self.repair_after_takeovers());
+    }
+
+    /// Drops and reports the states that a file server has given up.
+    pub(super) async fn drop_lost_states(&self, instance: &Instance) {
+        if let Err(error) = self.scrub_job(instance, |worker| worker.storage.check_guard()).await {
+            tracing::warn!(%instance, error.message, "some of its listed states may be lost");
+        }
     }
 
     /// Repairs the damage with which services have started here, as soon as their other board is up.

@@ -41,9 +41,15 @@ impl Client {
         let (store, name) = (self.store_folder(name).await?, name.clone());
         let found = self.query(move |_, node| {
             let instance = node.directory().instance_named(&name);
-            (node.ordered(&instance).map(|(spec, _)| spec.digest()), instance.service, node.root())
+            (node.ordered(&instance).map(|(spec, _)| spec.digest()), instance, node.root())
         });
-        let (current, service, root) = found.await.map_err(failed)?;
+        let (current, instance, root) = found.await.map_err(failed)?;
+        if question.wants_space {
+            // A busy store drops them with its next capture.
+            let _ = timeout(LIST_TIMEOUT / 2, self.drop_lost_states(&instance)).await;
+        }
+
+        let service = instance.service;
         let revisions = RevisionStore::of(&self.home);
         on_thread(move || {
             let list = UndoList::try_read(&store);

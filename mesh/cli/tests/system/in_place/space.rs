@@ -82,7 +82,13 @@ fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
                     for clip in *; do [ $(free) -ge $wanted ] || rm $clip; done; [ $(ls | wc -l) -ge 18 ]";
     write(&cluster, 1, recorder);
 
+    let has_checkpoint = || {
+        let listed = cluster.boards[0].states("notes");
+        listed["states"].as_array().unwrap().iter().any(|it| it["pinned"] == true)
+    };
+    assert!(has_checkpoint());
     write(&cluster, 1, "rm *; head -c 110M /dev/urandom > ../../other/state/data");
+    assert!(!has_checkpoint());
     until_within("the loss is reported", 3 * TIMEOUT, || {
         cluster.boards[1].status().unwrap()["problems"].to_string().contains("has lost checkpoint")
     });

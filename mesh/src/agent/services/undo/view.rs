@@ -101,9 +101,11 @@ impl Client {
         let others_asked = join_all(others.iter().map(|(board, _)| {
             timeout(OTHERS_TIMEOUT, self.ask_for_undo(*board, &name, Question::default()))
         }));
-        let (reply, listings, other_listings) =
-            tokio::join!(self.answer(Command::States(name.clone())), asked, others_asked);
-        let Reply::States(base) = reply? else { return Err(AskError::bug()) };
+        let (listings, other_listings) = tokio::join!(asked, others_asked);
+
+        // The boards have dropped their lost states by now.
+        let reply = self.answer(Command::States(name.clone())).await?;
+        let Reply::States(base) = reply else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
 
         let (mut updates, mut takeovers) = (Vec::new(), Vec::new());
