@@ -38,6 +38,7 @@ pub fn pack(items: &[Vec<u8>], effort: Effort) -> std::io::Result<(Vec<u8>, Effo
 
 /// Judges by a sample of each chunk. Its place varies, because the pages of a database have their free space at one place.
 fn is_incompressible(items: &[Vec<u8>]) -> std::io::Result<bool> {
+    // 39 shares no factor with the 64 samples of a chunk, so all places get their turn.
     const STRIDE: usize = 39 * SAMPLE_BYTES;
 
     let mut sample = Vec::new();

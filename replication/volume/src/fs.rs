@@ -81,6 +81,15 @@ pub trait File: Send {
     fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes all of `bytes`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Writes all of `parts`, one behind the other.
+    #[doc(hidden)]
+    fn write_parts_at(&self, mut offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        for part in parts {
+            self.write_at(offset, part)?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
     /// See [`WriteBehind::after_append`]. An error counts as a failed sync.
     fn after_append(&self, _offset: u64, _len: u64) -> io::Result<()> {
         Ok(())

@@ -82,6 +82,14 @@ fn row(chunk: &Chunk, in_place: bool) -> Vec<u8> {
     [&chunk.id.0[..], &(chunk.len as u16).to_be_bytes(), &[in_place.into()]].concat()
 }
 
+fn chunk_of(slot: Slot, bytes: &[u8]) -> Result<Chunk> {
+    let has_valid_length = (1..=CHUNK).contains(&(bytes.len() as u64));
+    if !has_valid_length || slot.index >= i64::MAX as u64 / CHUNK {
+        return Err(misfit(slot));
+    }
+    Ok(Chunk { slot, id: ChunkId::of(bytes), len: bytes.len() })
+}
+
 impl Volume {
     /// The state of the last [`Volume::aim`], until a fold or an abort. Derive a newer target from it: the stage knows
     /// files by their numbers.
@@ -170,12 +178,7 @@ impl Volume {
     /// Stages one chunk, and returns its hash. It is durable after [`Volume::save`].
     pub fn put(&mut self, slot: Slot, bytes: &[u8]) -> Result<ChunkId> {
         self.check_head()?;
-        let has_valid_length = (1..=CHUNK).contains(&(bytes.len() as u64));
-        if !has_valid_length || slot.index >= i64::MAX as u64 / CHUNK {
-            return Err(misfit(slot));
-        }
-
-        let chunk = Chunk { slot, id: ChunkId::of(bytes), len: bytes.len() };
+        let chunk = chunk_of(slot, bytes)?;
         if !self.stage.is_in_place(&chunk)? {
             let in_place = self.write_in_place(slot, bytes)?;
             if !in_place {
@@ -192,6 +195,33 @@ impl Volume {
     pub fn put_checked(&mut self, chunk: &Chunk, bytes: &[u8]) -> Result<()> {
         if bytes.len() != chunk.len || self.put(chunk.slot, bytes)? != chunk.id {
             return Err(misfit(chunk.slot));
+        }
+        Ok(())
+    }
+
+    /// As [`Volume::put_checked`] for each chunk. Neighbours share one write, for which the kernel takes larger pages.
+    #[doc(hidden)]
+    pub fn put_all(&mut self, chunks: &[(Chunk, Vec<u8>)]) -> Result<()> {
+        self.check_head()?;
+        let are_neighbours = |(one, _): &(Chunk, _), (next, _): &(Chunk, _)| {
+            one.len as u64 == CHUNK
+                && next.slot.number == one.slot.number
+                && next.slot.index.checked_sub(1) == Some(one.slot.index)
+        };
+
+        for run in chunks.chunk_by(are_neighbours) {
+            if !self.are_free(run.iter().map(|(chunk, _)| chunk.slot))? {
+                run.iter().try_for_each(|(chunk, bytes)| self.put_checked(chunk, bytes))?;
+                continue;
+            }
+
+            for (chunk, bytes) in run {
+                if chunk_of(chunk.slot, bytes)? != *chunk {
+                    return Err(misfit(chunk.slot));
+                }
+            }
+            self.write_run(run[0].0.slot, &Vec::from_iter(run.iter().map(|(_, it)| &it[..])))?;
+            run.iter().try_for_each(|(chunk, _)| self.stage.note(chunk, true))?;
         }
         Ok(())
     }
@@ -275,29 +305,45 @@ impl Volume {
 
     /// Returns false if the slot must not be written.
     fn write_in_place(&mut self, slot: Slot, bytes: &[u8]) -> Result<bool> {
-        let is_needed_by_state = slot.offset() < self.destination(slot.number)?.free_from;
-        if is_needed_by_state || self.stage.rows.get(&slot.key())?.is_some() {
-            return Ok(false);
+        let is_free = self.are_free([slot])?;
+        if is_free {
+            self.write_run(slot, &[bytes])?;
         }
+        Ok(is_free)
+    }
 
-        self.check_space(STAGE_RESERVE_BYTES)?;
+    /// Whether all of these slots may be written.
+    fn are_free(&mut self, slots: impl IntoIterator<Item = Slot>) -> Result<bool> {
+        for slot in slots {
+            let is_needed_by_state = slot.offset() < self.destination(slot.number)?.free_from;
+            if is_needed_by_state || self.stage.rows.get(&slot.key())?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Writes chunks to the free slots from `first` on. Only the last one may be short.
+    fn write_run(&mut self, first: Slot, chunks: &[&[u8]]) -> Result<()> {
+        let len: u64 = chunks.iter().map(|bytes| bytes.len() as u64).sum();
+        self.check_space(STAGE_RESERVE_BYTES + len.saturating_sub(CHUNK))?;
         self.unsynced = true;
-        let file = match self.destination(slot.number)?.file.take() {
+        let file = match self.destination(first.number)?.file.take() {
             Some(file) => file,
-            None => self.edit_or_create(slot.number)?,
+            None => self.edit_or_create(first.number)?,
         };
 
-        file.write_at(slot.offset(), bytes)?;
-        let len = bytes.len() as u64;
+        file.write_parts_at(first.offset(), chunks)?;
         // Earlier chunks may be lost too, so their rows must never be committed.
-        file.after_append(slot.offset(), len).inspect_err(|_| self.commit_failed = true)?;
-        if len < CHUNK && file.next_data(slot.offset() + len)?.is_some() {
-            // Unsaved bytes of an earlier stage. Cutting them off later could tear this chunk.
-            file.punch(slot.offset() + len, CHUNK - len)?;
+        file.after_append(first.offset(), len).inspect_err(|_| self.commit_failed = true)?;
+        let (end, rest) = (first.offset() + len, len.next_multiple_of(CHUNK) - len);
+        if rest > 0 && file.next_data(end)?.is_some() {
+            // Unsaved bytes of an earlier stage. Cutting them off later could tear the last chunk.
+            file.punch(end, rest)?;
         }
 
-        self.destination(slot.number)?.file = Some(file);
-        Ok(true)
+        self.destination(first.number)?.file = Some(file);
+        Ok(())
     }
 
     fn edit_or_create(&self, number: Number) -> Result<Box<dyn File>> {

@@ -62,13 +62,25 @@ impl Volume {
             }
             let lacking;
             (lacking, next) = self.lacking(target, from, BATCH_CHUNKS)?;
+            let mut chunks = Vec::new();
             for chunk in lacking {
-                let bytes = source.read_chunk(&chunk.id).map_err(std::io::Error::other)?;
-                self.put_checked(&chunk, &bytes)?;
+                chunks.push((chunk, source.read_chunk(&chunk.id).map_err(std::io::Error::other)?));
             }
+            self.put_all(&chunks)?;
         }
         Ok(true)
     }
+}
+
+#[test]
+fn a_run_with_one_wrong_chunk_is_refused() {
+    let (mut board, bytes) = (Board::new(1, None), vec![7; CHUNK as usize]);
+    let id = hedgerow_replication::ChunkId::of(&bytes);
+    let chunk = |index| crate::volume::Chunk { slot: Slot::new(9, index), id, len: bytes.len() };
+
+    let run = [(chunk(0), bytes.clone()), (chunk(1), vec![8; bytes.len()])];
+    board.volume.put_all(&run).unwrap_err();
+    assert_eq!(board.volume.unsaved_bytes(), 0);
 }
 
 #[test]

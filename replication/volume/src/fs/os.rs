@@ -3,7 +3,7 @@
 #![warn(clippy::disallowed_methods)]
 
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -385,6 +385,22 @@ impl File for OsFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.to_change().write_all_at(bytes, offset)
+    }
+
+    fn write_parts_at(&self, mut offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
+        let mut left = &mut slices[..];
+        while left.iter().any(|part| !part.is_empty()) {
+            match rustix::io::retry_on_intr(|| rustix::io::pwritev(self.to_change(), left, offset))?
+            {
+                0 => return Err(ErrorKind::WriteZero.into()),
+                count => {
+                    offset += count as u64;
+                    IoSlice::advance_slices(&mut left, count);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn after_append(&self, offset: u64, len: u64) -> io::Result<()> {

@@ -174,17 +174,18 @@ impl Session {
         chunks: Vec<(Chunk, Vec<u8>)>,
     ) -> Result<(), FetchError> {
         let volume = worker.storage.volume()?;
-        let mut packed_bytes = 0;
-        for (chunk, bytes) in chunks {
-            if self.folds_from.is_some() {
-                volume.put_checked(&chunk, &bytes)?;
-            } else if bytes.len() == chunk.len && volume.pack(&bytes)? == chunk.id {
-                packed_bytes += bytes.len() as u64;
-            } else {
-                return Err(Error::bad_peer("a chunk has the wrong length or content").into());
-            }
+        if self.folds_from.is_some() {
+            volume.put_all(&chunks)?;
+            return self.write_back(worker, 0);
         }
 
+        let mut packed_bytes = 0;
+        for (chunk, bytes) in chunks {
+            if bytes.len() != chunk.len || volume.pack(&bytes)? != chunk.id {
+                return Err(Error::bad_peer("a chunk has the wrong length or content").into());
+            }
+            packed_bytes += bytes.len() as u64;
+        }
         self.write_back(worker, packed_bytes)
     }
 
