@@ -390,9 +390,9 @@ pub async fn paced(
 
 /// Counts the next piece of `left` bytes as sent, and returns its length. None: the window is full.
 ///
-/// Each piece wakes the tasks of the connection on both boards, so a fast link gets long ones.
+/// Each piece wakes the tasks of the connection on both boards, so it is as long as the window allows.
 fn next_piece(pace: &mut Pace, left: usize) -> Option<usize> {
-    let wanted = (pace.window() / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX).min(left as u64);
+    let wanted = PIECE_BYTES_MAX.min(left as u64);
     let length = wanted.min(pace.available());
     (length >= wanted.min(PIECE_BYTES_MIN)).then(|| {
         // A credit can be for a part of a piece, and must still give a measurement of the delay.
