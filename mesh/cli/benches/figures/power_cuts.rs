@@ -1,4 +1,4 @@
-//! Unmodified databases on weak boards, whose cards tear all unflushed writes at a power cut.
+//! Unmodified databases on weak boards, whose cards tear or lose all unflushed writes at a power cut.
 //!
 //! The service is `tests/databases/writer.py`. Each of its starts compares all rows, and runs the database's own check.
 
@@ -75,7 +75,7 @@ impl Run {
 
     /// The kinds, in turn: the active dies; both boards die, and the standby returns first; both die, and the active returns first.
     fn cut(&mut self, name: &str, seed: u64) {
-        // This mode does not sync its last step. So the active's own disk may lack the last commit, as without Hedgerow.
+        // SQLite does not sync its journal's removal. So the active's own disk may lack the last commit, as without Hedgerow.
         let kind = seed as usize % if name == "sqlite-rollback" { 2 } else { 3 };
         // MariaDB 10.11.19 does not repair a torn first page of a table, also on a plain ext4.
         let starts_on_torn_pages = name == "mariadb" && kind == 2;

@@ -232,4 +232,5 @@ fn an_upload_that_waits_for_the_standby_blocks_no_flush() {
         follower.answer(u64::MAX);
         upload.is_finished()
     });
+    upload.join().unwrap().unwrap();
 }
