@@ -26,6 +26,10 @@ const SEGMENT_BYTES: u64 = 32 << 20;
 /// So does a segment with more changes: about 16,000 new files. A capture holds their names in memory, and a takeover
 /// must create them.
 const SEGMENT_CHANGES: u64 = 50_000;
+/// A busy database overwrites the same pages again and again, and each state saves them once more. So a younger
+/// segment may grow to [`YOUNG_BYTES_MAX`].
+const SEGMENT_AGE_MIN: Duration = Duration::from_secs(10);
+const YOUNG_BYTES_MAX: u64 = 96 << 20;
 /// While a board still receives the log of a write burst, a state would take half of the bandwidth. So the capture
 /// waits until the segment is this long.
 const BURST_BYTES_MAX: u64 = 768 << 20;
@@ -111,6 +115,8 @@ struct Server {
     end: Option<Position>,
     /// The newest state at which the log began a new segment (a "cut").
     cut: CheckpointId,
+    /// When that cut was seen.
+    cut_at: Time,
     /// The server's count of changes, at that cut and now.
     changes: Range<u64>,
     /// The newest segment that cannot be sent to its end, because it is too long.
@@ -364,7 +370,7 @@ impl Ledger {
         };
 
         // Only a new state continues a broken log, and it bounds the replay at a takeover.
-        let wants_state = server.end.is_none_or(|end| self.is_long(end))
+        let wants_state = server.end.is_none_or(|end| self.is_long(end, now))
             || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
             || self.due_bypass(now).is_some()
             || self.receipts.values().any(is_ahead)
@@ -409,10 +415,19 @@ impl Ledger {
     }
 
     /// Whether the open segment is long enough for a new state. During a burst, the state waits for the boards that lag.
-    fn is_long(&self, end: Position) -> bool {
+    fn is_long(&self, end: Position, now: Time) -> bool {
         let lags = |has: &Position| has.state < end.state || has.offset + LAG_BYTES < end.offset;
         let burst = BURST_BYTES_MAX.min(self.free_bytes / BURST_DISK_DIVISOR);
-        end.offset > SEGMENT_BYTES && (end.offset > burst || !self.receipts.values().any(lags))
+        let may_wait = self.waits_for_age(now) || self.receipts.values().any(lags);
+        end.offset > SEGMENT_BYTES && (end.offset > burst || !may_wait)
+    }
+
+    /// Whether the open segment is long, but too young for a new state. The report then changes without an event.
+    #[doc(hidden)]
+    pub fn waits_for_age(&self, now: Time) -> bool {
+        let Some(Server { end: Some(end), cut_at, .. }) = &self.server else { return false };
+        (SEGMENT_BYTES..=YOUNG_BYTES_MAX).contains(&end.offset)
+            && now.since(*cut_at) < SEGMENT_AGE_MIN
     }
 
     /// Since when an fsync has made no progress. The node replaces a standby based on this time, and a standby that is
@@ -466,6 +481,9 @@ impl Server {
         let is_new_segment = core::mem::replace(&mut self.cut, end.state) != end.state;
         let at_cut = if is_new_segment { changes } else { self.changes.start };
         self.changes = at_cut..changes;
+        if is_new_segment {
+            self.cut_at = now;
+        }
 
         if self.covered.is_none() {
             // An earlier agent may have answered fsyncs up to here.

@@ -13,7 +13,7 @@ use crate::layout::LogFolder;
 use crate::storage::give_way::reclaim_space_for_log;
 
 /// Longer segments are deleted as soon as the next state is here.
-const SPARE_BYTES_MAX: u64 = 64 << 20;
+const SPARE_BYTES_MAX: u64 = 128 << 20;
 /// Records that no fsync needs are synced after this time, just before the kernel would write them anyway.
 const SYNC_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1_500 } else { 25_000 });
 /// They are also synced at this length, because the active keeps them in memory until then.

@@ -499,7 +499,10 @@ impl Feed {
         let confirmed = receipts.min().flatten().min(ledger.end());
         Round {
             confirmed: confirmed.map(for_log),
-            changes_with_time: report.waits_ms > 0 || is_lagging || is_bypass_pending,
+            changes_with_time: report.waits_ms > 0
+                || is_lagging
+                || is_bypass_pending
+                || ledger.waits_for_age(now),
             reports: reported.advance(report, due_bypass),
             segments: ledger.end().map(|end| SegmentsInUse { oldest, open: for_log(end).state }),
             has_unsent: unsent.is_some(),

@@ -176,10 +176,12 @@ fn a_state_waits_for_the_end_of_a_burst() {
         let mut ledger = Ledger { free_bytes: 1 << 40, ..needing(&[1]) };
         sync(&mut ledger, 0, at(1, end));
         ledger.on_receipt(board(1), at(1, has), Time(0));
-        ledger.report(Time(0)).wants_state
+        [Duration::ZERO, SEGMENT_AGE_MIN].map(|age| ledger.report(Time(0) + age).wants_state)
     };
-    assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES_MAX + 1, 0));
-    assert!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES));
+    assert_eq!(wants_state(SEGMENT_BYTES + 1, 0), [false, false]);
+    assert_eq!(wants_state(BURST_BYTES_MAX + 1, 0), [true, true]);
+    assert_eq!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES), [false, true]);
+    assert_eq!(wants_state(YOUNG_BYTES_MAX + 1, YOUNG_BYTES_MAX), [true, true]);
 }
 
 #[test]
