@@ -27,6 +27,8 @@ mod reader;
 mod record;
 mod replay;
 mod segment;
+#[doc(hidden)]
+pub mod times;
 mod touched;
 mod writer;
 
@@ -43,6 +45,8 @@ pub use self::inbox::Inbox;
 pub use self::reader::{Checker, Reader};
 #[doc(hidden)]
 pub use self::record::{are_whole, changes_in};
+#[doc(hidden)]
+pub use self::replay::for_each_change_before;
 pub use self::replay::{Replayed, for_each_change, for_each_change_on, replay, replay_from};
 #[doc(hidden)]
 pub use self::segment::record_bytes;

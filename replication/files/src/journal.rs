@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Change, Position, Writer};
+use hedgerow_sys::clock::unix_now;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
 use rustix::net::Shutdown;
@@ -34,6 +35,8 @@ const QUIET_TIME_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct Journal {
     writer: Writer,
     is_in_place: bool,
+    /// Whether the log has the time of the present request.
+    has_time: bool,
     /// Whether the follower has asked for the log in memory.
     wants_memory: bool,
     appends: Appends,
@@ -72,6 +75,7 @@ impl Journal {
         Ok(Journal {
             writer,
             is_in_place: false,
+            has_time: false,
             wants_memory: false,
             appends: Appends::default(),
             pace: Pace::new(Instant::now()),
@@ -118,6 +122,9 @@ impl Journal {
     }
 
     pub(crate) fn append(&mut self, change: &Change<'_>) {
+        if !std::mem::replace(&mut self.has_time, true) {
+            self.writer.set_time(unix_now());
+        }
         self.writer.append(change);
         self.shortcut.iter_mut().for_each(|shortcut| shortcut.on_change(change));
         self.count();
@@ -184,6 +191,7 @@ impl Journal {
     /// Notifies the follower if the writer has flushed by itself or has failed. Call this after the last record of a
     /// request.
     pub(crate) fn report_if_flushed(&mut self) {
+        self.has_time = false;
         let end = self.writer.flushed();
         let is_quiet = end.is_some() && end == self.quiet_end;
         if end != self.reported.end && !is_quiet {

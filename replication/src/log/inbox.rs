@@ -372,7 +372,7 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
             Record::Change(Change::Omitted { .. }) => {
                 return Err(LogError::Damaged { at, why: "is a write without its bytes" });
             }
-            Record::Begin | Record::Change(_) => {}
+            Record::Begin | Record::Time(_) | Record::Change(_) => {}
         }
     }
     Ok((length, None))

@@ -3,12 +3,18 @@
 use super::{Change, LogError, NewEntry, Position, RECORD_BYTES_MAX, Stamp};
 use crate::manifest::CkptId;
 
+/// The upper bits of the inode number in a [`Record::Time`]. No file system gives out such numbers.
+const TIME_PREFIX: u64 = 0xf7_1ed0 << 40;
+const TIME_MASK: u64 = (1 << 40) - 1;
+
 /// One record of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Record<'a> {
     /// Always and only the first record of a segment. It contains the format version.
     Begin,
     Change(Change<'a>),
+    /// The following changes were made in this unix second. It is stored as a `Touch`, which earlier releases skip.
+    Time(u64),
     /// The last record of a segment: this state was captured here.
     Next(CkptId),
 }
@@ -20,6 +26,9 @@ pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
             Record::Begin => body.tag(BEGIN).number(FORMAT),
             Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
             Record::Change(change) => body.change(change),
+            Record::Time(unix) => {
+                body.change(&Change::Touch { inode: TIME_PREFIX | unix & TIME_MASK })
+            }
         };
     });
 }
@@ -144,7 +153,12 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
             None => None,
         },
         Some(NEXT) => body.id().map(Record::Next),
-        tag => tag.and_then(|tag| body.change(tag)).map(Record::Change),
+        tag => tag.and_then(|tag| body.change(tag)).map(|change| match change {
+            Change::Touch { inode } if inode & !TIME_MASK == TIME_PREFIX => {
+                Record::Time(inode & TIME_MASK)
+            }
+            change => Record::Change(change),
+        }),
     };
     // The record must fill its body.
     let Some(record) = record.filter(|_| body.0.is_empty()) else {
@@ -157,7 +171,7 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
         // This check rules out a cycle of segments.
         Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
         Record::Change(change) => change.defect().map_or(Ok(record), damaged),
-        Record::Begin | Record::Next(_) => Ok(record),
+        Record::Begin | Record::Time(_) | Record::Next(_) => Ok(record),
     }
 }
 

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use self::files::{Files, punch};
 use self::rights::{parent_of, with_rights};
-use super::segment::Segment;
+use super::segment::{Segment, limit};
 use super::{Change, LogError, NewEntry, Position, Stamp};
 use crate::cursor::EntryRef;
 use crate::manifest::{CkptId, Meta};
@@ -116,13 +116,28 @@ pub fn for_each_change_on<E: From<LogError>>(
     disk: &dyn Vfs,
     from: CkptId,
     until: Option<CkptId>,
+    on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
+) -> Result<Replayed, E> {
+    for_each_change_before(disk, from, until.map(Position::of), on_change)
+}
+
+/// As [`for_each_change_on`], up to any position.
+///
+/// # Errors
+/// As for [`for_each_change`].
+#[doc(hidden)]
+pub fn for_each_change_before<E: From<LogError>>(
+    disk: &dyn Vfs,
+    from: CkptId,
+    end: Option<Position>,
     mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
 ) -> Result<Replayed, E> {
     let mut done = Replayed::nothing(from);
-    while until.is_none_or(|until| done.end.state < until)
+    while end.is_none_or(|end| done.end < end)
         && let Some(mut segment) = Segment::open(disk, done.end.state)?
     {
-        let found = segment.scan(0, u64::MAX, |at, change| {
+        let to = end.map_or(u64::MAX, |end| limit(segment.id, end));
+        let found = segment.scan(0, to, |at, change| {
             done.changes += 1;
             on_change(at, change)
         })?;
@@ -131,6 +146,9 @@ pub fn for_each_change_on<E: From<LogError>>(
         // The log ends in the first segment that names no next one.
         let Some(id) = found.next else {
             done.end.offset = found.offset;
+            if Some(done.end) == end {
+                break;
+            }
             let stored_end = segment.place_of(found.offset)?.stored_at;
             done.dropped_bytes = segment.stray_bytes(stored_end)?;
             done.is_end_damaged = done.dropped_bytes > 0 && segment.is_damaged_at(found.offset)?;

@@ -236,6 +236,19 @@ impl Segment {
         to: u64,
         mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
     ) -> Result<Scanned, E> {
+        self.scan_while(from, to, |at, record| match record {
+            Record::Change(change) => on_change(at, change).map(|()| true),
+            _ => Ok(true),
+        })
+    }
+
+    /// As [`Segment::scan`], for all records. It also stops before the first one that `accepts` refuses.
+    pub(super) fn scan_while<E: From<LogError>>(
+        &mut self,
+        from: u64,
+        to: u64,
+        mut accepts: impl FnMut(Position, Record<'_>) -> Result<bool, E>,
+    ) -> Result<Scanned, E> {
         let mut at = Position { state: self.id, offset: from };
         let mut buffer = Vec::new();
         // The least that the next read must get: the next record, or its length if that is unknown.
@@ -254,13 +267,12 @@ impl Segment {
                 if !record::verifies(encoded, at) {
                     break 'reads;
                 }
-                let after = at.after(encoded.len());
-                match record::decode(encoded, at)? {
-                    Record::Begin => {}
-                    Record::Change(change) => on_change(at, change)?,
-                    Record::Next(id) => {
-                        return Ok(Scanned { offset: after.offset, next: Some(id) });
-                    }
+                let (record, after) = (record::decode(encoded, at)?, at.after(encoded.len()));
+                if !accepts(at, record)? {
+                    break 'reads;
+                }
+                if let Record::Next(id) = record {
+                    return Ok(Scanned { offset: after.offset, next: Some(id) });
                 }
                 (at, rest) = (after, &rest[encoded.len()..]);
             }

@@ -91,7 +91,7 @@ impl Touched {
             at.offset = Some(gap.offset).filter(|offset| *offset == entry.start)?;
 
             match summary.record(at)? {
-                Record::Begin => {}
+                Record::Begin | Record::Time(_) => {}
                 Record::Change(change) => self.add_if_fits(change),
                 Record::Next(id) => return Some(Position::of(id)),
             }

@@ -36,6 +36,8 @@ struct Open {
     /// The last records before `flushed`, see [`Writer::take_recent`].
     recent: Vec<u8>,
     omits_bytes: bool,
+    /// The time in the last [`Record::Time`].
+    second: Option<u64>,
     memory: Memory,
     uses_memory: bool,
 }
@@ -70,6 +72,16 @@ impl Writer {
             change.defect().is_none() && open.push_change(*change)
         };
         if !is_logged {
+            self.abandon();
+        }
+    }
+
+    /// Says in which unix second the next changes are made. A restore can stop here, so call it only between two calls of
+    /// the service.
+    #[doc(hidden)]
+    pub fn set_time(&mut self, unix: u64) {
+        let Some(open) = &mut self.open else { return };
+        if open.second.replace(unix) != Some(unix) && !open.push(&Record::Time(unix)) {
             self.abandon();
         }
     }
@@ -167,6 +179,7 @@ impl Open {
             buffer: Vec::new(),
             recent: Vec::new(),
             omits_bytes: false,
+            second: None,
             memory: Memory::new(folder),
             uses_memory: false,
         })
