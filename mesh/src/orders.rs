@@ -109,6 +109,8 @@ pub use crate::board::operator::Operator;
 pub use crate::board::statements::Statement;
 pub use crate::board::tickets::TicketEntry;
 pub use crate::remote::confirm::Confirmed;
+#[doc(hidden)]
+pub use crate::remote::usage::{BoardUsage, InstanceUsage};
 pub use crate::runtime::data::Leftover;
 
 /// The polling interval for the state of an instance.

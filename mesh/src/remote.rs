@@ -24,6 +24,8 @@ pub(crate) mod confirm;
 #[cfg(feature = "containers")]
 #[cfg_attr(not(feature = "orders"), allow(dead_code, reason = "only `orders` makes edits"))]
 pub(crate) mod edits;
+#[cfg(feature = "net")]
+pub(crate) mod history;
 #[cfg(feature = "containers")]
 pub(crate) mod imports;
 #[cfg(feature = "net")]
@@ -34,6 +36,8 @@ mod splice;
 pub(crate) mod states;
 #[cfg(feature = "net")]
 pub(crate) mod undo;
+#[cfg(feature = "net")]
+pub(crate) mod usage;
 
 #[cfg(feature = "net")]
 pub use self::ask::{Asker, service_task};

@@ -34,6 +34,7 @@ use crate::commands::service::image::ImageArgs;
 use crate::commands::service::lifecycle::{Names, RestartArgs, RmArgs};
 use crate::commands::service::ps::PsArgs;
 use crate::commands::service::route::RouteArgs;
+use crate::commands::space::VolumeCommand;
 use crate::commands::stats::StatsArgs;
 use crate::commands::status::StatusArgs;
 use crate::commands::ticket::TicketCommand;
@@ -225,6 +226,15 @@ pub(crate) enum Command {
     Rollback(RollbackArgs),
     /// Give a service the newest images for its tags. If they fail their trial, the service returns to the old images.
     Pull(PullArgs),
+    /// Show what fills the disks: data, history, images, and data that is set aside.
+    Df {
+        /// Only this board [default: all boards].
+        #[arg(value_name = "BOARD")]
+        board: Option<String>,
+    },
+    /// List the volumes, with their sizes.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
     Prune(PruneArgs),
     /// Verify the stored copies of a service, and repair them from its other board.

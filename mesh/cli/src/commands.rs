@@ -21,6 +21,7 @@ pub(crate) mod revisions;
 mod schedule;
 pub(crate) mod scrub;
 pub(crate) mod service;
+pub(crate) mod space;
 pub(crate) mod starter;
 pub(crate) mod states;
 pub(crate) mod stats;

@@ -29,7 +29,10 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "resolve",
         ],
     ),
-    ("Data", &["backup", "restore", "states", "checkpoint", "export", "scrub", "prune"]),
+    (
+        "Data",
+        &["backup", "restore", "states", "checkpoint", "export", "volume", "df", "scrub", "prune"],
+    ),
     (
         "Setting up",
         &["init", "ticket", "join", "mesh", "up", "alert", "doctor", "demo", "completion"],

@@ -49,8 +49,8 @@ use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
     alert, backup, bundle, compose, cp, dashboard, delta, doctor, events, exec, federation, init,
-    join, leave, mesh, prune, revisions, scrub, service, states, stats, status, ticket, token,
-    update, version,
+    join, leave, mesh, prune, revisions, scrub, service, space, states, stats, status, ticket,
+    token, update, version,
 };
 use crate::daemon::{launcher, up};
 use crate::operations::{maintenance, power};
@@ -142,6 +142,8 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Diff(args) => block_on(revisions::diff(context, args)),
         Command::Rollback(args) => block_on(revisions::rollback(context, args)),
         Command::Pull(args) => block_on(revisions::pull(context, args)),
+        Command::Df { board } => block_on(space::df(context, board.as_deref())),
+        Command::Volume(command) => block_on(space::volume(context, command)),
         Command::Prune(args) => block_on(prune::prune(context, args)),
         Command::Scrub { name } => block_on(scrub::scrub(context, name)),
         Command::Failover { name, to, fast } => {

@@ -9,6 +9,7 @@ mod confirm;
 mod data;
 mod findings;
 mod folders;
+mod history;
 mod lineage;
 mod local;
 mod local_paths;
@@ -33,6 +34,7 @@ mod successors;
 mod sweep;
 pub(crate) mod undo;
 mod uploads;
+mod usage;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -267,6 +269,7 @@ impl Services {
         spawn(client.clone().send_magic_packets(client.switches()));
         spawn(client.clone().replicate_undo_states());
         spawn(client.clone().scrub_monthly());
+        spawn(client.clone().keep_history());
         self.assignments.start(client);
     }
 

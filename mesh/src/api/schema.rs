@@ -16,7 +16,9 @@ use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 pub use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
 
-pub use crate::agent::services::undo::view::{ExtendedStatesView, RewindView, UndoStateView};
+pub use crate::agent::services::undo::view::{
+    ExtendedStatesView, PeriodView, RewindView, UndoStateView,
+};
 pub use crate::agent::{Detail, EventLine, ExtendedStatus, MeshProblem, Status};
 use crate::board::commit::build_commit;
 pub use crate::telemetry::{

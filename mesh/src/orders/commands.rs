@@ -16,6 +16,7 @@ pub(super) mod rollback;
 pub(super) mod routing;
 mod run;
 mod scrub;
+mod seconds;
 mod states;
 
 use std::fmt::{self, Debug};

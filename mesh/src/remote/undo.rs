@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use hedgerow_copies::kept::undo_list::{UNDO_STATES_MAX, UndoState};
+use hedgerow_copies::storage::history::Period;
 use serde::{Deserialize, Serialize};
 
 use crate::remote::Channel;
@@ -23,7 +24,8 @@ const LISTING_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Question {
     /// Whether the board shall read its revisions for [`Listing::advice`].
     pub(crate) wants_advice: bool,
-    /// Whether the board shall drop the states that it has lost, and measure [`Listing::stored_bytes`].
+    /// Whether the board shall drop the states that it has lost, and measure [`Listing::stored_bytes`] and
+    /// [`Listing::periods`].
     pub(crate) wants_space: bool,
 }
 
@@ -43,6 +45,10 @@ pub(crate) struct Listing {
     pub(crate) is_unreadable: bool,
     /// The space of all states, without the folder that has the present files. None: unknown.
     pub(crate) stored_bytes: Option<u64>,
+    /// The times of which each second can be restored from this board, oldest first.
+    pub(crate) periods: Vec<Period>,
+    /// Whether the present file of the service turns its history off.
+    pub(crate) is_history_off: bool,
 }
 
 /// The rollback that undoes the last update.

@@ -93,3 +93,10 @@ pub(crate) fn nearly_full_below(folder: &Path) -> u64 {
     statvfs(folder)
         .map_or(0, |disk| FREE_BYTES_MIN.min(disk.f_blocks * disk.f_frsize / FREE_PART_MIN))
 }
+
+/// The free space that no history takes from other programs: a tenth of the disk, and more than on a nearly full one.
+pub(crate) fn history_reserve(folder: &Path) -> u64 {
+    const BYTES_MAX: u64 = 4 << 30;
+    let tenth = statvfs(folder).map_or(0, |disk| disk.f_blocks * disk.f_frsize / FREE_PART_MIN);
+    tenth.clamp(nearly_full_below(folder) * 3 / 2, BYTES_MAX)
+}

@@ -42,6 +42,8 @@ pub fn decompress(store: &Path) -> Result<(), Box<dyn Error>> {
     if index.try_exists()? && !is_empty(&index) {
         Volume::decompress(Arc::new(OsVfs::at(index)))?;
     }
+    // That release would never remove these logs.
+    unless_missing(fs::remove_dir_all(LogFolder::in_store(store).history()))?;
     if inbox.try_exists()? {
         log::decompress(&OsVfs::at(inbox))?;
     }

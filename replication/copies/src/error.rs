@@ -41,7 +41,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// Whether a state cannot be read any more.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub fn is_loss(&self) -> bool {
         match self {
             Self::Store(error) => error.is_loss(),
             Self::Volume(error) => matches!(error, hedgerow_volume::Error::Damaged(_)),
@@ -100,7 +100,7 @@ pub enum FolderError {
 
 impl FolderError {
     /// Whether the state cannot be read any more.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub fn is_loss(&self) -> bool {
         match self {
             Self::Storage(error) => error.is_loss(),
             Self::Restore(RestoreError::Content { source, .. }) => source.is_loss(),

@@ -271,6 +271,8 @@ fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchErr
         worker.storage.check_for_loss(id, state.size()?);
     }
 
+    worker.storage.maintain_history();
+
     // The files of the new state may need more space than those of the last one.
     worker.storage.check_free_space();
     Ok(state.bytes())

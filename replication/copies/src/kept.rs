@@ -6,7 +6,9 @@
 
 pub mod emptied;
 pub mod losses;
+pub(crate) mod old_logs;
 pub mod pins;
+pub(crate) mod runs;
 pub mod undo_list;
 
 use std::collections::BTreeSet;
@@ -23,6 +25,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_sys::files::write_durably;
 
 use crate::aside;
+use crate::kept::old_logs::OldLogs;
 use crate::kept::pins::Pins;
 use crate::kept::undo_list::{DAYS_DEFAULT, FILE, SPARE, UndoList, WRITER, write_json};
 use crate::layout::home;
@@ -33,6 +36,7 @@ use crate::state::{StateSize, ckpt, to_checkpoint_id};
 const CHECKPOINTS: &str = "checkpoints";
 /// So many of the newest states stay, as in the store. The node may not know them yet.
 pub(super) const NEWEST_KEPT: usize = 2;
+pub(crate) const LOG_HOURS_MAX: u16 = 24;
 /// The interval between two reports to the node that the disk is nearly full.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -49,7 +53,7 @@ pub struct Entry<T> {
 /// Why data is kept. If a copy needs the space of its own states, the first reason gives way first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
-    /// It is one of the last states, or an hourly or a daily one.
+    /// It is one of the last states, an hourly or a daily one, or the base of a [run](runs).
     History,
     /// It has writes that the next active may lack, see [`last_run`](crate::worker::last_run).
     BeforeTakeover,
@@ -100,11 +104,25 @@ impl History {
     }
 }
 
+/// For how many hours with changes a service keeps its write log.
+pub fn log_hours_of(spec: &ServiceSpec) -> u16 {
+    match History::of(spec) {
+        _ if spec.later.log.is_none() => 0,
+        History::Unasked => LOG_HOURS_MAX,
+        History::Asked | History::Off => spec.later.keep_states.hourly.min(LOG_HOURS_MAX),
+    }
+}
+
 /// What one store knows about the states that it keeps.
 #[derive(Debug)]
 pub struct Catalog {
     site: Site,
     pub history: History,
+    /// See [`log_hours_of`]. None: unknown.
+    pub log_hours: Option<u16>,
+    pub(crate) old_logs: OldLogs,
+    /// The states that stay only as the bases of runs. The node has forgotten them.
+    pub(crate) bare_bases: BTreeSet<CkptId>,
     /// For how many days undo states are kept.
     pub(crate) update_days: u16,
     pub(crate) pins: Pins,
@@ -119,8 +137,11 @@ pub struct Catalog {
 impl Catalog {
     pub(crate) fn new(site: Site) -> Self {
         Self {
+            old_logs: OldLogs::new(site.log_folder()),
             site,
             history: History::default(),
+            log_hours: None,
+            bare_bases: BTreeSet::new(),
             update_days: DAYS_DEFAULT,
             pins: Pins::default(),
             size: None,
@@ -163,8 +184,9 @@ impl Catalog {
     /// their list. `all` has the lost states and the remaining ones.
     pub(crate) fn record_losses(&mut self, lost: &[CkptId], all: &BTreeSet<CkptId>, is_full: bool) {
         for Entry { data: id, reason, .. } in self.entries(lost.iter().map(|id| (*id, 0))) {
-            let is_older =
-                reason != Reason::BeforeTakeover && all.range(id..).count() > NEWEST_KEPT;
+            let is_older = reason != Reason::BeforeTakeover
+                && !self.bare_bases.contains(&id)
+                && all.range(id..).count() > NEWEST_KEPT;
             let was_asked_for = matches!(reason, Reason::BeforeUpdate | Reason::Checkpoint)
                 || (is_older && self.history == History::Asked);
             if was_asked_for {
@@ -178,6 +200,7 @@ impl Catalog {
         let listed = list.all().count();
         list.states.retain(|state| !lost.contains(&ckpt(state.id)));
         list.before_takeovers.retain(|state| !lost.contains(&ckpt(state.id)));
+        list.moments.retain(|state| !lost.contains(&ckpt(state.id)));
         if list.all().count() < listed {
             let _ = [SPARE, FILE]
                 .iter()

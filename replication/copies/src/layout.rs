@@ -64,6 +64,11 @@ impl LogFolder {
         self.0.with_file_name(hedgerow_volume::guard::FOLDER)
     }
 
+    /// The folder with the segments that are kept as history. It exists only while the service wants them.
+    pub(crate) fn history(&self) -> PathBuf {
+        self.0.with_file_name(VOLUME).join(hedgerow_volume::guard::HISTORY)
+    }
+
     /// Where the file server listens.
     pub(crate) fn socket(&self) -> PathBuf {
         self.0.join(SOCKET)

@@ -20,7 +20,7 @@ use hedgerow_replication::{CkptId, Store};
 use hedgerow_volume::parts::{Kept, Parts, Source, Whole};
 use hedgerow_volume::volume::{Held, Offline};
 
-pub use self::space::stored_bytes;
+pub use self::space::{folder_bytes, stored_bytes};
 use self::tail::{WithTail, scratch};
 pub use crate::in_place::open::open_offline as open_volume;
 use crate::kept::undo_list::UndoList;
@@ -44,7 +44,7 @@ pub enum Unreadable {
 pub struct Stored {
     store: Store,
     volume: Option<Offline>,
-    before_takeovers: Vec<CkptId>,
+    made_later: Vec<CkptId>,
     log_folder: LogFolder,
 }
 
@@ -59,10 +59,11 @@ impl Stored {
             Err(StoreError::Io { source, .. }) => return Err(Unreadable::Folder { path, source }),
             opened => opened?,
         };
-        let left_behind = UndoList::read(store).before_takeovers;
-        let before_takeovers = left_behind.iter().map(|state| ckpt(state.id)).collect();
+        let UndoList { before_takeovers, moments, .. } = UndoList::read(store);
+        let made_later =
+            before_takeovers.iter().chain(&moments).map(|state| ckpt(state.id)).collect();
         let (volume, log_folder) = (open_volume(store, service)?, LogFolder::in_store(store));
-        Ok(Some(Self { store: manifests, volume, before_takeovers, log_folder }))
+        Ok(Some(Self { store: manifests, volume, made_later, log_folder }))
     }
 
     /// The complete states in the order of their ids, and when this board stored them. A state from before a takeover has
@@ -75,9 +76,8 @@ impl Stored {
         });
         let kept =
             self.volume.iter().flat_map(|it| it.kept().keys().map(|id| (*id, it.kept_at(*id))));
-        let dated = |(id, at): (CkptId, Option<u64>)| {
-            (id, at.filter(|_| !self.before_takeovers.contains(&id)))
-        };
+        let dated =
+            |(id, at): (CkptId, Option<u64>)| (id, at.filter(|_| !self.made_later.contains(&id)));
         let mut all: Vec<_> = listed.chain(kept).map(dated).collect();
         all.sort_unstable();
         all

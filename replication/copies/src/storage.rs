@@ -7,6 +7,7 @@ pub mod capture;
 mod choice;
 pub mod give_way;
 mod given;
+pub mod history;
 pub mod scrub;
 mod size;
 mod start;
@@ -219,7 +220,17 @@ impl Storage {
     /// Removes all states but these, and those that the catalogue keeps anyway.
     pub(crate) fn keep_only(&mut self, states: &[CheckpointId]) -> Result<(), StorageError> {
         let kept = states.iter().copied().chain(self.catalog.full_state()).chain(self.undo_ids()?);
-        let pinned: Vec<CkptId> = kept.chain(self.catalog.pins.states()).map(ckpt).collect();
+        let mut pinned: Vec<CkptId> = kept.chain(self.catalog.pins.states()).map(ckpt).collect();
+
+        // An error of the history must not keep a disk full.
+        self.catalog.bare_bases.retain(|id| !states.contains(&to_checkpoint_id(*id)));
+        let bases = self.trim_history().unwrap_or_default().into_iter().map(|run| run.base);
+        let newest = states.iter().max().copied().map(ckpt);
+        for base in bases {
+            let is_forgotten = Some(base) < newest && !states.contains(&to_checkpoint_id(base));
+            self.catalog.bare_bases.extend(is_forgotten.then_some(base));
+            pinned.push(base);
+        }
 
         let full = is_nearly_full(self.site.folder());
         self.manifests.store()?.save_space(full);

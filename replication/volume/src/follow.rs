@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use hedgerow_replication::log::{self, Replayed};
+use hedgerow_replication::log::{self, Position, Replayed};
 use hedgerow_replication::vfs::{OsVfs, Vfs};
 use hedgerow_replication::{ChunkId, CkptId};
 
@@ -69,8 +69,20 @@ impl Tail {
         from: CkptId,
         until: Option<CkptId>,
     ) -> Result<Self> {
+        Self::read_before(trees, base, inbox, from, until.map(Position::of))
+    }
+
+    /// As [`Tail::read_on`], up to any position.
+    #[doc(hidden)]
+    pub fn read_before(
+        trees: &Trees,
+        base: &Root,
+        inbox: Arc<dyn Vfs>,
+        from: CkptId,
+        end: Option<Position>,
+    ) -> Result<Self> {
         let mut draft = Draft::new(trees, base, inbox.clone())?;
-        let replayed = log::for_each_change_on(&*inbox, from, until, |at, change| {
+        let replayed = log::for_each_change_before(&*inbox, from, end, |at, change| {
             draft.apply(at, change).map_err(|error| match error {
                 Error::Invalid(why) => {
                     Error::invalid(format!("could not replay the change at {at}: {why}"))
@@ -230,6 +242,34 @@ impl Tail {
             }
         }
         self.draft.state.finish()
+    }
+
+    /// Keeps the state at the end of the log as `id`. The folder does not change, so a service may run in it. Its file
+    /// server saves old content in `guard`.
+    #[doc(hidden)]
+    pub fn keep_as(mut self, id: CkptId, volume: &mut Volume, guard: Option<&Path>) -> Result<()> {
+        let mut from = Slot::default();
+        loop {
+            let mut read = |base: &Root, slot| match (volume.read(base, slot), guard) {
+                (Err(Error::Damaged(_)), Some(guard)) => {
+                    volume.ingest(guard)?;
+                    volume.read(base, slot)
+                }
+                (read, _) => read,
+            };
+            let batch = self.next_batch(&mut read, &mut from)?;
+            if batch.is_empty() {
+                return volume.keep_as(id, &self.draft.state.finish()?);
+            }
+
+            for (slot, bytes) in batch {
+                let id = chunk_id(&bytes);
+                if id.is_some() && id != volume.head().chunk(slot.number, slot.index)? {
+                    volume.pack(&bytes)?;
+                }
+                self.draft.state.set_chunk(slot.number, slot.index, id)?;
+            }
+        }
     }
 
     /// The files of the tail that may be the file `number` of `target`. The log ends in the middle of a large upload,

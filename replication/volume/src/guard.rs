@@ -69,6 +69,10 @@ pub fn may_have_lost_states(folder: &Path) -> io::Result<bool> {
     evict::is_marked(folder)
 }
 
+/// The folder with the old segments of the write log, beside that of the guard.
+#[doc(hidden)]
+pub const HISTORY: &str = "history";
+
 /// Records that the files hold durably what the index says, in all extents up to this generation and offset.
 pub(crate) fn set_settled(folder: &Path, (number, offset): (u64, u64)) -> io::Result<()> {
     let bytes = (u128::from(number) << 64 | u128::from(offset)).to_be_bytes();

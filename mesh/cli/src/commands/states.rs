@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use hedgerow::control::schema::UndoStateView;
+use hedgerow::control::schema::{PeriodView, UndoStateView};
 use hedgerow::orders::Progress;
 use hedgerow_core::interface::io::{StateView, StatesView};
 use indicatif::HumanBytes;
@@ -18,6 +18,8 @@ use crate::operations::states::export::{self, Archived};
 use crate::operations::states::output::is_stdout;
 use crate::operations::states::{At, ask, at};
 
+/// Each upload ends a period of the history. JSON has all of them.
+const PERIODS_SHOWN: usize = 6;
 const GIVEN_STATES: &str = "A state 0.NUMBER comes from an import, a backup, a restore or an update. It is \
                             listed last, whatever its time.";
 
@@ -39,14 +41,35 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
         if !listed.before_takeovers.is_empty() {
             tables = format!("{tables}\n{}", before_takeovers(&listed.before_takeovers));
         }
+        if !listed.history.is_empty() {
+            tables = format!("{tables}\n{}", history(&listed.history));
+        }
         match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
             Some(space) => format!(
-                "{}\n\nOn active or standby, states take up to {space} besides the present files.\n",
+                "{}\n\nOn active or standby, states and history take up to {space} besides the present files.\n",
                 tables.trim_end()
             ),
             None => tables,
         }
     })
+}
+
+fn history(periods: &[PeriodView]) -> String {
+    let mut table = Table::new(&["EACH SECOND FROM", "TO", "BOARD"]);
+    for it in periods.iter().take(PERIODS_SHOWN) {
+        table.row(vec![
+            at::local(it.from),
+            it.to.map_or("now".to_owned(), at::local),
+            it.board.clone(),
+        ]);
+    }
+    match periods.iter().skip(PERIODS_SHOWN).map(|it| it.from).min() {
+        Some(oldest) => {
+            let more = periods.len() - PERIODS_SHOWN;
+            format!("{}Older periods: {more}, back to {}.\n", table.render(), at::local(oldest))
+        }
+        None => table.render(),
+    }
 }
 
 fn before_updates(states: &[UndoStateView]) -> String {
@@ -86,10 +109,9 @@ fn to_text(listed: &StatesView) -> String {
         table.row(vec![state.state.clone(), time, boards.join("; ")]);
     }
     let mut text = match rows.is_empty() {
-        true => format!(
-            "No board has a state of {} yet. Its active makes the first one when there is a standby.\n",
-            listed.service
-        ),
+        true => {
+            format!("No board has a state of {} yet. `checkpoint` makes one.\n", listed.service)
+        }
         false => table.render(),
     };
     if listed.states.iter().any(|it| matches!(it.state.parse(), Ok(At::State(id)) if id.is_given()))

@@ -3,6 +3,7 @@
 mod archive;
 pub(crate) mod at;
 mod by_time;
+mod changes;
 pub(crate) mod export;
 pub(crate) mod output;
 mod restore;
@@ -11,7 +12,7 @@ pub(crate) mod selection;
 use hedgerow::control::schema::ExtendedStatesView;
 
 pub(crate) use self::at::{At, local};
-pub(crate) use self::restore::{restore, way_back};
+pub(crate) use self::restore::{Restore, restore, way_back};
 use crate::base::client::segment;
 use crate::base::context::Context;
 use crate::base::exit::Outcome;

@@ -177,7 +177,8 @@ pub struct Row {
 
 impl Row {
     /// The boards that have a role for the instance.
-    pub(crate) fn boards(&self) -> impl Iterator<Item = NodeId> {
+    #[doc(hidden)]
+    pub fn boards(&self) -> impl Iterator<Item = NodeId> {
         [Some(self.active), self.standby, self.fill].into_iter().flatten()
     }
 

@@ -105,6 +105,10 @@ pub enum Verb {
     CompareFiles,
     /// Say which of its local paths are on shared storage.
     DescribePaths,
+    /// Find a second in its history, or make a state of that second.
+    UseHistory,
+    /// Send what takes the space of its disk, for all services.
+    GetUsage,
 }
 
 impl ServiceTask {
@@ -179,14 +183,14 @@ impl Access {
             Task::Exec(_) | Task::Data(DataTask::Prune(_)) => self == Self::All,
             Task::Service(task) => match task.verb {
                 Verb::Exec | Verb::GetFiles | Verb::PutFiles => self == Self::All,
-                Verb::Logs | Verb::GetState | Verb::GetPart => self != Self::Off,
+                Verb::Logs | Verb::GetState | Verb::GetPart | Verb::GetUsage => self != Self::Off,
                 // These belong to orders, which the setting does not limit.
                 Verb::FindRemoved | Verb::UploadRemoved | Verb::DescribeImage => true,
                 Verb::ListUndo | Verb::CheckUndo | Verb::GetProgress | Verb::Scrub => true,
                 Verb::Describe | Verb::Restart | Verb::PutState | Verb::CompareFiles => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
-                Verb::DescribePaths => true,
+                Verb::DescribePaths | Verb::UseHistory => true,
             },
             Task::Control => self != Self::Off,
         }

@@ -128,7 +128,11 @@ impl Gauges {
             let text = format!(
                 "its disk is {percent:.0} % full (threshold: {limit:.0} %); {free:.1} GiB are free"
             );
-            add("disk", text, "`hedgerow prune` on that board removes unused images and data");
+            add(
+                "disk",
+                text,
+                "`hedgerow df` shows what fills it. `hedgerow prune` removes unused images and data",
+            );
         }
         if let Some((used, total)) = value("memory").zip(value("memory_total"))
             && let Some(limit) = limits.memory.or(MEMORY_PERCENT)

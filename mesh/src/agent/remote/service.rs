@@ -58,6 +58,11 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
             answer(&client.undo_listing(&task.service, details(&task)?).await?, channel).await
         }
         Verb::CheckUndo => super::states::check_undo(&task, client, pipe).await,
+        Verb::UseHistory => super::states::use_history(&task, client, pipe).await,
+        Verb::GetUsage => {
+            let usage = client.usage().await.map_err(failed)?;
+            answer(&usage, channel).await
+        }
         Verb::Scrub => Ok(client.scrub_now(&task.service, pipe).await.map(|()| 0)?),
         Verb::GetProgress => {
             Ok(pipe.send_json(&client.progress_of(&task.service)).await.map(|()| 0)?)

@@ -9,6 +9,7 @@ use hedgerow_replication::ChunkId;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
+use crate::remote::history;
 use crate::remote::pipe::{NO_STATE, Pipe, error, failed};
 use crate::remote::states::chunks::{self, Arriving, blocking, distinct, offer, pack};
 use crate::remote::states::{BY_BULK, Head, Which, on_thread, pinned, source};
@@ -70,6 +71,21 @@ pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'
         .keep_alive(client.check_undo_state(&task.service, details(task)?))
         .await??;
     pipe.send_json(&()).await?;
+    Ok(0)
+}
+
+pub(super) async fn use_history(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let working = pipe.without_work_limit();
+    match details(task)? {
+        history::Request::Find { at, now } => {
+            let point = working.keep_alive(client.find_point(&task.service, at, now)).await??;
+            pipe.send_json(&point).await?;
+        }
+        history::Request::Keep(point) => {
+            let id = working.keep_alive(client.keep_point(&task.service, point)).await??;
+            pipe.send_json(&id).await?;
+        }
+    }
     Ok(0)
 }
 

@@ -94,7 +94,7 @@ impl Client {
         on_thread(move || ServiceData::inspect(&folder, known, &paths)).await
     }
 
-    async fn leftovers(&self) -> Result<Vec<Leftover>, Gone> {
+    pub(super) async fn leftovers(&self) -> Result<Vec<Leftover>, Gone> {
         if let Some(sweep) = self.sweep().await? {
             // Data that takes longer appears in the next list.
             let _ = timeout(SWEEP_WAIT, on_thread(move || sweep.run())).await;

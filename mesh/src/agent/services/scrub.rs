@@ -385,7 +385,7 @@ impl Client {
 
     /// Runs a job of a store. Without a store, the result is the default. No queue is kept during a pause, because it
     /// holds the lock of the stores.
-    async fn scrub_job<T: Default + Send + 'static>(
+    pub(super) async fn scrub_job<T: Default + Send + 'static>(
         &self,
         instance: &Instance,
         job: impl FnOnce(&mut StoreWorker) -> std::result::Result<T, StorageError> + Send + 'static,
@@ -397,7 +397,7 @@ impl Client {
     }
 
     /// Waits. Returns false as soon as the node stops.
-    async fn runs_after(&self, time: Duration) -> bool {
+    pub(super) async fn runs_after(&self, time: Duration) -> bool {
         timeout(time, self.services.queries.closed()).await.is_err()
     }
 }

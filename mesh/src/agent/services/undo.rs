@@ -6,6 +6,7 @@ pub(crate) mod view;
 
 use std::path::PathBuf;
 
+use hedgerow_copies::kept::History;
 use hedgerow_copies::kept::undo_list::{DAY_S, DAYS_DEFAULT, UndoList, UndoState};
 use hedgerow_copies::offline::stored_bytes;
 use hedgerow_copies::progress::{Meter, Phase, unless_stalled};
@@ -13,6 +14,7 @@ use hedgerow_copies::queue::Queue;
 use hedgerow_copies::uploads::{self, Opened};
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::ReplyError;
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
@@ -41,12 +43,20 @@ impl Client {
         let (store, name) = (self.store_folder(name).await?, name.clone());
         let found = self.query(move |_, node| {
             let instance = node.directory().instance_named(&name);
-            (node.ordered(&instance).map(|(spec, _)| spec.digest()), instance, node.root())
+            let spec = node.ordered(&instance).map(|(spec, _)| spec);
+            let is_history_off = spec.is_some_and(|spec| History::of(spec) == History::Off);
+            (spec.map(ServiceSpec::digest), is_history_off, instance, node.root())
         });
-        let (current, instance, root) = found.await.map_err(failed)?;
+        let (current, is_history_off, instance, root) = found.await.map_err(failed)?;
+        let mut periods = Vec::new();
         if question.wants_space {
-            // A busy store drops them with its next capture.
-            let _ = timeout(LIST_TIMEOUT / 2, self.drop_lost_states(&instance)).await;
+            let checked = async {
+                self.drop_lost_states(&instance).await;
+                self.scrub_job(&instance, |worker| worker.storage.periods()).await
+            };
+            // A busy store drops lost states with its next capture.
+            periods
+                .extend(timeout(LIST_TIMEOUT / 2, checked).await.into_iter().flatten().flatten());
         }
 
         let service = instance.service;
@@ -64,7 +74,16 @@ impl Client {
                 advice(&heads, current, &states, unix_now())
             });
             let stored_bytes = if question.wants_space { stored_bytes(&store) } else { None };
-            Listing { states, before_takeovers, fault, advice, is_unreadable, stored_bytes }
+            Listing {
+                states,
+                before_takeovers,
+                fault,
+                advice,
+                is_unreadable,
+                stored_bytes,
+                periods,
+                is_history_off,
+            }
         })
         .await
     }

@@ -15,7 +15,7 @@ use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe, TOO_LARGE};
 use crate::remote::{Channel, blobs, states};
 
 /// The maximum number of boards that are asked for one state or blob.
-const BOARDS_MAX: usize = 32;
+pub(super) const BOARDS_MAX: usize = 32;
 
 impl Orders {
     /// Waits until the present data of a service, or of an instance such as `web.2`, is synced on its board and confirmed

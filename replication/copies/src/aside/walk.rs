@@ -53,6 +53,16 @@ pub fn bytes(top: &Folder, path: &Path) -> u64 {
     sum
 }
 
+/// The disk space of those files. Each name of a file with hard links gets its share.
+pub fn disk_bytes(top: &Folder, path: &Path) -> u64 {
+    let mut sum = 0_u64;
+    let _ = files(top, path, |_, status| {
+        sum = sum.saturating_add(status.blocks.saturating_mul(512) / status.names.max(1));
+        ControlFlow::Continue(())
+    });
+    sum
+}
+
 /// Whether a file in this folder may have a hard link outside of it.
 pub(crate) fn has_outside_links(top: &Folder) -> bool {
     let mut unseen = BTreeMap::new();

@@ -60,6 +60,9 @@ pub struct UndoList {
     /// other board copies them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_takeovers: Vec<UndoState>,
+    /// The states that commands have made [from the history](crate::storage::history), oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moments: Vec<UndoState>,
     /// The epoch of the last run for which such a state was made or found unnecessary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_run: Option<Epoch>,
@@ -104,9 +107,9 @@ impl UndoList {
         }
     }
 
-    /// The states of both kinds.
+    /// The states of all kinds.
     pub(crate) fn all(&self) -> impl Iterator<Item = &UndoState> {
-        self.states.iter().chain(&self.before_takeovers)
+        self.states.iter().chain(&self.before_takeovers).chain(&self.moments)
     }
 
     pub fn find(&self, id: CheckpointId) -> Option<&UndoState> {

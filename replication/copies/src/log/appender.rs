@@ -45,6 +45,8 @@ pub(super) struct Appender {
     synced: Position,
     /// When the later records must be synced.
     sync_at: Option<Instant>,
+    /// The open segment when the history has last got the segments, and whether it had a file then.
+    linked: Option<(CkptId, bool)>,
 }
 
 impl Appender {
@@ -67,7 +69,15 @@ impl Appender {
 
         let mut inbox = Inbox::open(&folder.inbox(), held)?;
         let (synced, confirmed) = (inbox.sync_without_zeros()?, Confirmed::open(folder));
-        Ok(Self { folder: folder.clone(), inbox, confirmed, held, synced, sync_at: None })
+        Ok(Self {
+            folder: folder.clone(),
+            inbox,
+            confirmed,
+            held,
+            synced,
+            sync_at: None,
+            linked: None,
+        })
     }
 
     /// `held` is the newest state now. The log of the one before stays unless it is long, in case `held` cannot be read.
@@ -86,7 +96,13 @@ impl Appender {
 
     pub(super) fn append(&mut self, at: Position, records: &[u8]) -> Result<(), InboxError> {
         reclaim_space_for_log(self.folder.path(), records.len() as u64);
-        Ok(self.inbox.append(at, records)?)
+        self.inbox.append(at, records)?;
+
+        let end = self.inbox.end();
+        if self.linked.replace((end.state, end.offset > 0)) != self.linked {
+            self.folder.link_to_history();
+        }
+        Ok(())
     }
 
     /// Syncs the records if an fsync needs them, or if their sync is due. Returns how far the log is synced, and how far it

@@ -1,6 +1,7 @@
 //! The active's side: follows the file server of each service, answers its fsyncs, and reports the state of the log to the
 //! node.
 
+mod alone;
 mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use rustix::fs::statvfs;
 use rustix::net::{SendFlags, send};
 use tokio::net::UnixDatagram;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -50,6 +51,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 const RELEASE_STEP_BYTES: u64 = 256 << 10;
 /// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
+const STATE_REQUESTS_MAX: usize = 64;
 
 /// The outgoing logs of the instances whose active is this board. Only the driver calls the methods, so each change
 /// applies before the driver's next effect.
@@ -64,6 +66,8 @@ pub struct Feeds {
     running: BTreeSet<Instance>,
     /// The latest chunk for which a service waits. Its file server repeats a request that was replaced.
     pub repairs: watch::Sender<Option<Repair>>,
+    /// The instances whose history needs a state. A request that is lost comes again.
+    pub state_requests: broadcast::Sender<Instance>,
 }
 
 /// A feed, with its tasks and its streams.
@@ -98,7 +102,8 @@ struct SegmentsInUse {
 impl Feeds {
     pub(crate) fn new(stores: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
         let (swarm, by_instance, targets, running, repairs) = Default::default();
-        Self { stores, inputs, swarm, by_instance, targets, running, repairs }
+        let state_requests = broadcast::Sender::new(STATE_REQUESTS_MAX);
+        Self { stores, inputs, swarm, by_instance, targets, running, repairs, state_requests }
     }
 
     /// From now on the fsyncs of an instance need these boards.
@@ -209,12 +214,14 @@ impl Feeds {
             shared: Mutex::new(Shared::new(is_running)),
             changed: Notify::new(),
             urgent: Notify::new(),
+            alone: Notify::new(),
             started: Notify::new(),
             repairs: self.repairs.clone(),
         });
 
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(feed.clone().follow_servers());
+        tasks.spawn_boxed(feed.clone().ask_for_states(self.state_requests.clone()));
         tasks.spawn_boxed(
             feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)),
         );
@@ -281,6 +288,8 @@ pub(super) struct Feed {
     changed: Notify,
     /// Notified when the next report must not wait.
     urgent: Notify,
+    /// Notified when a log that no board receives may have changed.
+    alone: Notify,
     /// Notified when there may be a file server to connect to.
     started: Notify,
     repairs: watch::Sender<Option<Repair>>,
@@ -347,6 +356,9 @@ impl Feed {
 
         if shared.ledger.due_bypass(now) != due {
             self.urgent.notify_one();
+        }
+        if shared.is_alone() {
+            self.alone.notify_one();
         }
         drop(shared);
         self.changed.notify_one();

@@ -1,21 +1,50 @@
-//! Measures the disk space of the states of an instance.
+//! Measures the disk space of the files and the states of an instance.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::layout::{GUARD, INDEX, LIMBO, STATES, STORE, home};
+use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::HISTORY;
 
+use crate::aside::walk;
+use crate::folder::links;
+use crate::layout::{FOLDER, GUARD, INDEX, LIMBO, LogFolder, STATES, STORE, home};
+
+/// Further entries of a state folder share the empty name.
+const NAMES_MAX: usize = 1024;
 /// Limbo can have millions of files, and the list of states must not wait for them.
 const TIME_MAX: Duration = Duration::from_secs(if cfg!(test) { 600 } else { 1 });
+
+/// The space of each entry at the top of the state folder of `service`, and of the standby's folder in `store`. Blocks.
+pub fn folder_bytes(store: &Path, service: &Path) -> BTreeMap<String, u64> {
+    let server = LogFolder::in_store(store).control().ok().flatten();
+    let state = match server {
+        Some(server) => server.backing().ok(),
+        // A call below the mount of a file server can wait for the agent.
+        None if links::is_served(service) => None,
+        None => links::started_in(service).and_then(|path| Folder::open_real(path).ok()),
+    };
+
+    let mut all = BTreeMap::new();
+    for folder in state.into_iter().chain(Folder::open(home(store).join(FOLDER))) {
+        for name in folder.list().into_iter().flatten().map_while(Result::ok) {
+            let bytes = walk::disk_bytes(&folder, Path::new(&name));
+            let name = if all.len() < NAMES_MAX { name.to_string_lossy() } else { "".into() };
+            *all.entry(name.into_owned()).or_default() += bytes;
+        }
+    }
+    all
+}
 
 /// The space of the states of both kinds, without the folder that has the present files. None: unknown. Blocks.
 pub fn stored_bytes(store: &Path) -> Option<u64> {
     let (begun, mut sum) = (Instant::now(), 0_u64);
     let mut waiting = vec![store.join(STATES)];
-    waiting.extend([INDEX, LIMBO, GUARD, STORE].map(|name| home(store).join(name)));
+    waiting.extend([INDEX, LIMBO, GUARD, STORE, HISTORY].map(|name| home(store).join(name)));
     while let Some(folder) = waiting.pop() {
         let entries = match fs::read_dir(folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,

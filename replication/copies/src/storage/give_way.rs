@@ -2,8 +2,9 @@
 //!
 //! The present data of each service comes first. The steps follow each other as the disk fills:
 //!
-//! 1. The default history of an instance takes more than a quarter of the space that would be free without it
-//!    ([`Storage::check_history`]). The node drops its oldest states.
+//! 1. The disk has less than its [reserve](history_reserve) free, and the history of an instance takes more than a quarter
+//!    of the space that would be free without it ([`Storage::check_history`]). The oldest logs go. Then the node drops the
+//!    oldest states of a default history.
 //! 2. The disk is nearly full ([`Storage::check_free_space`]). The node drops all default history of the board, and the
 //!    older half of the other history. Each store drops its states from before takeovers, or else its oldest undo state,
 //!    but never the newest ([`Storage::expire_undo_states`]).
@@ -15,6 +16,7 @@
 //!
 //! The newest state of a copy, the state to which a failed update returns, and files that are set aside never give way here.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -28,11 +30,12 @@ use hedgerow_volume::guard::neighbours::{Neighbours, Offer};
 use hedgerow_volume::state::View as _;
 
 use crate::disk::{
-    Disk, FOLD_RESERVE_BYTES, is_nearly_full, lacking_bytes, lacks_space, nearly_full_below,
+    Disk, FOLD_RESERVE_BYTES, history_reserve, is_nearly_full, lacking_bytes, lacks_space,
+    nearly_full_below,
 };
 use crate::error::StorageError;
 use crate::folder::{EpochMarker, links};
-use crate::kept::undo_list::{UNDO_STATES_MAX, UndoState};
+use crate::kept::undo_list::{DAY_S, UNDO_STATES_MAX, UndoState};
 use crate::kept::{Entry, History, NEWEST_KEPT};
 use crate::layout::{GUARD, STATES, home};
 use crate::state::{ckpt, to_checkpoint_id};
@@ -41,8 +44,12 @@ use crate::trial::is_unpassed;
 
 /// An eviction frees so much more than is lacking. For less, none begins that no write has asked for.
 const WORTHWHILE_BYTES: u64 = 32 << 20;
-/// The default history may take one part in so many of the space that would be free without them.
+/// A history may always take one part in so many of the space that would be free without it.
 const SHARE_DIVISOR: u64 = 4;
+/// So many states that commands have made from the history stay. A command needs its state only until it ends.
+const MOMENTS_MAX: usize = 4;
+/// Ages advance once an hour, so such a state stays for at least one hour.
+const MOMENT_S: u64 = 2 * 3600;
 /// The node needs a moment to drop states.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Limbo can have millions of files. So the pause after a check is this many times as long as the check.
@@ -95,12 +102,11 @@ impl Storage {
         let _ = self.check_history();
     }
 
-    /// Tells the node if the default history takes too much space.
+    /// Shortens the history if the disk needs its space.
     pub fn check_history(&mut self) -> Result<(), StorageError> {
         let began = Instant::now();
-        let is_default = self.catalog.history == History::Unasked;
         let is_too_early = self.next_history_check > Some(began);
-        if !is_default || is_too_early || !self.site.folder().exists() {
+        if self.catalog.history == History::Off || is_too_early || !self.site.folder().exists() {
             return Ok(());
         }
 
@@ -119,6 +125,7 @@ impl Storage {
 
     /// Asks the node to drop all of the default history. Returns whether there may be any.
     pub(crate) fn drop_default_history(&mut self) -> Result<bool, StorageError> {
+        let had_runs = self.drop_oldest_runs(u64::MAX)?;
         let has_any =
             self.catalog.history == History::Unasked && self.stored_states()?.len() > NEWEST_KEPT;
         if has_any {
@@ -127,27 +134,42 @@ impl Storage {
                 excess_percent: 100,
             });
         }
-        Ok(has_any)
+        Ok(has_any || had_runs)
     }
 
-    /// The part of the default history that should go.
+    /// Gives up all history of a service that has left this board, if its newest state is from before this unix time.
+    pub fn drop_history_if_older(&mut self, unix: u64) {
+        if self.dates().last().is_none_or(|(_, at)| *at >= unix) {
+            return;
+        }
+        self.catalog.log_hours = Some(0);
+        self.maintain_history();
+        let instance = self.site.instance.clone();
+        self.site.report(Input::HistoryTooLarge { instance, excess_percent: 100 });
+    }
+
+    /// Drops old logs if their space is needed. If there are none, returns the part of the states that should go.
     fn excess_percent(&mut self) -> Result<u8, StorageError> {
-        let all = self.stored_states()?;
-        let Some(newest) = all.last().filter(|_| all.len() > NEWEST_KEPT) else { return Ok(0) };
-        if self.in_place().kept_root(*newest)?.is_none() {
+        let Some(newest) = self.stored_states()?.pop() else { return Ok(0) };
+        if self.in_place().kept_root(newest)?.is_none() {
             // Each removal of a state reads all manifests that stay.
-            return Ok(100);
+            return Ok(if self.catalog.history == History::Unasked { 100 } else { 0 });
         }
 
-        let mut in_place = self.in_place();
-        let volume = in_place.volume_index()?;
-        if volume.target().is_some() {
-            // Limbo also has the new files of a transfer.
+        let lacking = lacking_bytes(self.site.folder(), history_reserve(self.site.folder()));
+        // During a transfer, limbo also has its new files.
+        if lacking == 0 || self.in_place().volume_index()?.target().is_some() {
             return Ok(0);
         }
 
-        let space = volume.space()?;
-        Ok(excess_percent(space.limbo_bytes + space.pack_bytes, space.free_bytes))
+        let log_bytes: u64 = self.trim_history()?.iter().map(|run| run.disk_bytes).sum();
+        let space = self.in_place().volume_index()?.space()?;
+        let held = log_bytes + space.limbo_bytes + space.pack_bytes;
+        let excess = excess_bytes(held, space.free_bytes).min(lacking);
+        if excess == 0 || self.drop_oldest_runs(excess)? {
+            return Ok(0);
+        }
+        Ok((100 * excess).div_ceil(held) as u8)
     }
 
     /// Adds `elapsed_s` to the age of each undo state, and removes those that are too old, too many or lost. A disk that is
@@ -168,11 +190,15 @@ impl Storage {
             UNDO_STATES_MAX
         };
 
-        let updates = self.unexpired(list.states, updates_max, elapsed_s, base)?;
-        let takeovers = self.unexpired(list.before_takeovers, takeovers_max, elapsed_s, base)?;
+        let kept_s = u64::from(days) * DAY_S;
+        let updates = self.unexpired(list.states, (updates_max, kept_s), elapsed_s, base)?;
+        let takeovers =
+            self.unexpired(list.before_takeovers, (takeovers_max, kept_s), elapsed_s, base)?;
+        let moments = self.unexpired(list.moments, (MOMENTS_MAX, MOMENT_S), elapsed_s, base)?;
         self.change_undo_list(|list| {
             list.states = updates;
             list.before_takeovers = takeovers;
+            list.moments = moments;
             list.fault.take_if(|_| days == 0);
         })
     }
@@ -181,11 +207,10 @@ impl Storage {
     fn unexpired(
         &mut self,
         all: Vec<UndoState>,
-        kept_max: usize,
+        (kept_max, kept_s): (usize, u64),
         elapsed_s: u64,
         base: Option<CheckpointId>,
     ) -> Result<Vec<UndoState>, StorageError> {
-        let days = self.catalog.update_days;
         let mut kept = Vec::new();
         for mut state in all.into_iter().rev() {
             state.age_s = state.age_s.saturating_add(elapsed_s);
@@ -195,7 +220,7 @@ impl Storage {
             }
 
             let is_read = self.catalog.pins.states().any(|id| id == state.id);
-            if is_read || (kept.len() < kept_max && !state.time_left(days).is_zero()) {
+            if is_read || (kept.len() < kept_max && state.age_s < kept_s) {
                 kept.insert(0, state);
             } else if Some(state.id) != base && is_in_place {
                 self.volume()?.drop_states(&[ckpt(state.id)])?;
@@ -270,7 +295,10 @@ impl Storage {
         if let Some(newest) = self.newest_of_own_copy() {
             let space = self.in_place().volume_index().ok().and_then(|volume| volume.space().ok());
             bytes += space.map_or(0, |space| space.limbo_bytes + space.pack_bytes);
-            let log = log::segments(&self.site.log_folder().inbox()).unwrap_or_default();
+            let folder = self.site.log_folder();
+            let log =
+                [folder.inbox(), folder.history()].map(|it| log::segments(&it).unwrap_or_default());
+            let log = BTreeSet::from_iter(log.concat());
             bytes += log.iter().filter(|(base, _)| *base < newest).map(|(_, len)| len).sum::<u64>();
         }
         bytes
@@ -291,7 +319,8 @@ impl Storage {
         }
 
         if let Some(newest) = self.newest_of_own_copy() {
-            // The log before the newest state is only a spare.
+            // The logs before the newest state are only history, or a spare.
+            let _ = log::remove_before(&self.site.log_folder().history(), newest);
             let _ = log::remove_before(&self.site.log_folder().inbox(), newest);
             let volume = self.volume()?;
             volume.abort().and_then(|()| volume.collect())?;
@@ -345,9 +374,8 @@ impl Storage {
     }
 }
 
-fn excess_percent(used: u64, free: u64) -> u8 {
-    let excess = used.saturating_sub(used.saturating_add(free) / SHARE_DIVISOR);
-    (excess * 100).div_ceil(used.max(1)) as u8
+fn excess_bytes(used: u64, free: u64) -> u64 {
+    used.saturating_sub(used.saturating_add(free) / SHARE_DIVISOR)
 }
 
 #[cfg(test)]
@@ -357,6 +385,6 @@ mod tests {
     #[test]
     fn states_may_take_a_quarter_of_what_would_be_free() {
         let all = [(0, 0), (1000, 3000), (1000, 2990), (1000, 1000)];
-        assert_eq!(all.map(|(used, free)| excess_percent(used, free)), [0, 0, 1, 50]);
+        assert_eq!(all.map(|(used, free)| excess_bytes(used, free)), [0, 0, 3, 500]);
     }
 }

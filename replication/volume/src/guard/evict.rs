@@ -1,15 +1,17 @@
 //! Gives the space of older states to a service whose disk is full. A write cannot wait for the agent, which may not run.
 //!
-//! The file server removes files from `limbo` and packs from `index`, both beside the folder of the guard, and then the
-//! links of the guard. The sticky bit of `index` tells the volume to check its states. This mark needs no free space.
+//! The file server removes logs from `history`, files from `limbo` and packs from `index`, all beside the folder of the
+//! guard, and then the links of the guard. The sticky bit of `index` tells the volume to check its states. This mark needs no free space.
 
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use hedgerow_replication::log;
+
 use super::neighbours::Neighbours;
-use super::{REMOVED, found};
+use super::{HISTORY, REMOVED, found};
 use crate::packs;
 
 /// Removes files until they add up to `bytes`. Returns how much that has freed.
@@ -60,7 +62,7 @@ pub(crate) fn set_mark(guard: &Path, is_set: bool) -> io::Result<()> {
     index.sync_all()
 }
 
-/// Limbo comes first, because the newest state needs nothing there. Then come the packs, oldest first, and the files
+/// The old logs come first, because no state needs them. Limbo follows, because the newest state needs nothing there. Then come the packs, oldest first, and the files
 /// that were removed since the newest state.
 pub(super) fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let mut packs: Vec<_> = paths(&guard.with_file_name(INDEX))
@@ -71,7 +73,13 @@ pub(super) fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> 
     packs.pop();
     let packs = packs.into_iter().map(|(_, path)| path);
 
-    paths(&guard.with_file_name(LIMBO)).chain(packs).chain(paths(&guard.join(REMOVED)))
+    // A log with a second name is still in use.
+    let history = guard.with_file_name(HISTORY);
+    let logs = log::segments(&history).unwrap_or_default().into_iter();
+    let logs = logs.map(move |(id, _)| history.join(id.to_string()));
+    let logs = logs.filter(|path| fs::metadata(path).is_ok_and(|file| file.nlink() == 1));
+
+    logs.chain(paths(&guard.with_file_name(LIMBO))).chain(packs).chain(paths(&guard.join(REMOVED)))
 }
 
 pub(super) fn paths(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use hedgerow::orders::{Board as _, Progress};
@@ -20,7 +21,7 @@ use crate::operations::backup::contents::{self, Description};
 use crate::operations::backup::plan::{Chosen, Plan, time_of};
 use crate::operations::backup::restore::{service, skip_jobs, skip_untrusted};
 use crate::operations::backup::{counted, extract};
-use crate::operations::states;
+use crate::operations::states::{self, At, Restore};
 
 const RETRY: &str = "\nRepeat the command to retry only these services. But look at `ps` first: a service that only could not start \
                      keeps trying, and a repeat sets aside what it has written since.";
@@ -32,7 +33,7 @@ pub(crate) struct RestoreArgs {
     /// The service. With --from, any number of services [default: all].
     #[arg(value_name = "SERVICE", required_unless_present = "from")]
     names: Vec<ShortName>,
-    /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the newest state from before it. Or a state,
+    /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the data of that second. Or a state,
     /// EPOCH.NUMBER, as `states NAME` lists them. With --from, a time or a backup [default: the newest backup].
     #[arg(long, value_name = "TIME|STATE|BACKUP", required_unless_present = "from")]
     at: Option<String>,
@@ -46,8 +47,11 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FOLDER", requires = "has_files")]
     to: Option<PathBuf>,
     /// Replace existing services without confirmation. Their files are set aside.
-    #[arg(long, short, requires = "has_files")]
+    #[arg(long, short)]
     yes: bool,
+    /// Only list the files that would change.
+    #[arg(long, conflicts_with = "has_files")]
+    dry_run: bool,
     /// Also restore the named services if a revoked operator has ordered them, or if no operator has signed their settings.
     #[arg(long, requires = "from", requires = "names", conflicts_with = "to")]
     trust: bool,
@@ -92,8 +96,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         let ([name], Some(at)) = (&args.names[..], &args.at) else {
             return Err(usage("name one service, or a folder with backups with --from".to_owned()));
         };
-        return context
-            .show_result(&states::restore(context, name, at.parse().map_err(usage)?).await?);
+        return from_history(context, name, at.parse().map_err(usage)?, &args).await;
     };
     let progress = progress::printer(context.clone());
     // An invalid time is rejected before the passphrase prompt.
@@ -137,6 +140,27 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     } else {
         Err(Failure::new(Exit::Incomplete, "incomplete", message))
     }
+}
+
+/// Only a person is asked, so scripts need no `--yes`.
+async fn from_history(context: &Context, name: &ShortName, at: At, args: &RestoreArgs) -> Outcome {
+    let restore = Restore::prepare(context, name, at).await?;
+    if args.dry_run {
+        return context.show(&restore.changes(context).await?, |changes| changes.to_text());
+    }
+
+    let is_person = io::stdin().is_terminal() && io::stderr().is_terminal() && !context.json;
+    if is_person && !args.yes {
+        match restore.changes(context).await {
+            Ok(changes) => eprintln!("{}", changes.to_text().trim_end()),
+            // A service whose present data cannot be read needs its restore most.
+            Err(failure) => context.note(&format!("The changes are unknown: {}.", failure.message)),
+        }
+        if !prune::confirm(context, "Restore?", "nothing was changed")? {
+            return Err(Failure::new(Exit::Failed, "not-confirmed", "nothing was changed"));
+        }
+    }
+    context.show_result(&restore.run(context).await?)
 }
 
 async fn into_mesh(

@@ -12,7 +12,7 @@ use jiff::{Span, Timestamp, ToSpan as _, ZonedDateTime, civil};
 pub(crate) enum At {
     /// This state.
     State(CheckpointId),
-    /// The newest state that is not from after this time, unix seconds.
+    /// The data at this time, unix seconds.
     Time(u64),
 }
 

@@ -1,12 +1,17 @@
-//! Chooses the stored state that comes closest to the data that a service had at a given time.
+//! Chooses the state that comes closest to the data that a service had at a given time: one that a board makes from its
+//! history, or a stored one.
 //!
 //! A restore or a rollback leaves states behind that are newer than the state it returns to. They are older than any later
 //! time, but the data of that time does not descend from them. So the search follows the rewinds backwards.
 
-use hedgerow::control::schema::{ExtendedStatesView, RewindView};
+use hedgerow::control::schema::{BoardRole, ExtendedStatesView, RewindView, UndoStateView};
+use hedgerow_copies::state::{ckpt, to_checkpoint_id};
+use hedgerow_copies::storage::history::Point;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::StateView;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::log::Position;
+use hedgerow_sys::clock::unix_now;
 
 use super::at;
 use crate::base::context::Context;
@@ -24,6 +29,34 @@ pub(super) struct Chosen {
     pub(super) stored: Option<StateView>,
 }
 
+/// The state that a command uses.
+pub(super) struct Target {
+    pub(super) id: CheckpointId,
+    /// The time of its data, in unix seconds.
+    pub(super) at: Option<u64>,
+    /// Whether the active can start from it without an upload.
+    pub(super) is_at_hand: bool,
+}
+
+impl Target {
+    /// A state of this list. `stored` is its entry among the usual ones.
+    pub(super) fn listed(
+        listed: Option<&ExtendedStatesView>,
+        id: CheckpointId,
+        stored: Option<&StateView>,
+    ) -> Self {
+        let has_id = |it: &&UndoStateView| parse(&it.state) == Some(id);
+        let kept = listed.and_then(|it| it.before_updates.iter().find(has_id));
+        let left_behind = listed.and_then(|it| it.before_takeovers.iter().find(has_id));
+        let is_on_active = stored.is_none_or(|it| it.board_role() == BoardRole::Active);
+        Self {
+            id,
+            at: kept.map(|it| it.at).or(stored.and_then(|it| it.at)),
+            is_at_hand: is_on_active && left_behind.is_none(),
+        }
+    }
+}
+
 /// Why there is no state for a time.
 #[derive(PartialEq, Debug)]
 pub(super) enum NoState {
@@ -34,17 +67,54 @@ pub(super) enum NoState {
 }
 
 /// Chooses for a command, and tells its user what is unusual about the result.
-pub(super) fn choose_for(
+pub(super) async fn choose_for(
     context: &Context,
     name: &ShortName,
     listed: &ExtendedStatesView,
     time: u64,
-) -> Outcome<Chosen> {
-    let chosen = choose(listed, time).map_err(|why| why.failure(context, name))?;
-    if let Some(warning) = warning(listed, time, &chosen) {
+) -> Outcome<Target> {
+    let (orders, stored) = (context.orders(), choose(listed, time));
+    let found = orders.find_second(&name.to_string(), time).await?;
+    let stored_id = stored.as_ref().ok().map(|it| it.id);
+
+    let (target, ancestor) = match found.filter(|it| is_closer(&it.point, listed, time, stored_id))
+    {
+        Some(mut found) => {
+            let ancestor = to_checkpoint_id(found.point.end.state);
+            let mut ids = listed.states.iter().filter_map(|it| parse(&it.state));
+            if ids.all(|id| id <= ancestor) && listed.silent.is_empty() {
+                // The log is still open, so nothing has changed since its end.
+                found.point.at = time.min(unix_now());
+            } else if found.point.at < time {
+                let (from, to) = (at::local(found.point.at), at::local(time));
+                context.note(&format!("The history has nothing between {from} and {to}, so this is the data of {from}."));
+            }
+            let id = orders.keep_second(&found).await?;
+            (Target { id, at: Some(found.point.at), is_at_hand: found.has_role }, ancestor)
+        }
+        None => {
+            let Chosen { id, stored } = stored.map_err(|why| why.failure(context, name, listed))?;
+            (Target::listed(Some(listed), id, stored.as_ref()), id)
+        }
+    };
+
+    if let Some(warning) = warning(listed, time, ancestor) {
         context.note(&warning);
     }
-    Ok(chosen)
+    Ok(target)
+}
+
+/// Whether a point of the history comes closer to the data of `time` than the state `stored`.
+fn is_closer(
+    point: &Point,
+    listed: &ExtendedStatesView,
+    time: u64,
+    stored: Option<CheckpointId>,
+) -> bool {
+    let discards = |it: &RewindView| it.at <= time && it.epoch > point.end.state.epoch;
+    let stored = stored.map(|id| Position::of(ckpt(id)));
+    let is_later = Some(point.end) > stored || point.is_exact && Some(point.end) != stored;
+    is_later && !listed.rewinds.iter().any(discards)
 }
 
 /// The newest ancestor of the data that the service had at `time`.
@@ -111,17 +181,17 @@ fn base(listed: &ExtendedStatesView, rewind: &RewindView) -> Option<Chosen> {
     (stored.is_some() || is_kept).then_some(Chosen { id, stored })
 }
 
-fn parse(name: &str) -> Option<CheckpointId> {
+pub(super) fn parse(name: &str) -> Option<CheckpointId> {
     let (epoch, seq) = name.split_once('.')?;
     Some(CheckpointId { epoch: Epoch(epoch.parse().ok()?), seq: seq.parse().ok()? })
 }
 
 /// Warns if a rewind after `time` has discarded the chosen state, because such data is often the damaged one.
-fn warning(listed: &ExtendedStatesView, time: u64, chosen: &Chosen) -> Option<String> {
+fn warning(listed: &ExtendedStatesView, time: u64, chosen: CheckpointId) -> Option<String> {
     let discards = |rewind: &&RewindView| {
         let base = parse(&rewind.state).unwrap_or_default();
         let kept = listed.before_updates.iter().find(|it| it.state == rewind.state);
-        let is_ancestor = kept.map_or(chosen.id <= base, |kept| time <= kept.at);
+        let is_ancestor = kept.map_or(chosen <= base, |kept| time <= kept.at);
         rewind.at > time && !is_ancestor
     };
     let rewind = listed.rewinds.iter().find(discards)?;
@@ -134,12 +204,18 @@ fn warning(listed: &ExtendedStatesView, time: u64, chosen: &Chosen) -> Option<St
 }
 
 impl NoState {
-    pub(super) fn failure(&self, context: &Context, name: &ShortName) -> Failure {
+    pub(super) fn failure(
+        &self,
+        context: &Context,
+        name: &ShortName,
+        listed: &ExtendedStatesView,
+    ) -> Failure {
         let why = match self {
             Self::TooOld(Some(oldest)) => {
+                let oldest = listed.history.iter().fold(*oldest, |oldest, it| oldest.min(it.from));
                 format!(
                     "no state of {name} is that old: the oldest one is of {}",
-                    at::local(*oldest)
+                    at::local(oldest)
                 )
             }
             Self::TooOld(None) => format!("no board has a state of {name} with a known time"),
@@ -219,6 +295,18 @@ mod tests {
     }
 
     #[test]
+    fn the_history_gives_nothing_that_a_rewind_has_discarded_or_that_a_state_has_overtaken() {
+        let listed = listing(&[], &[(3, "2.1", 300)]);
+        let state = |seq| CheckpointId { epoch: Epoch(2), seq };
+        let end = Position { state: ckpt(state(5)), offset: 90 };
+        let point = Point { base: end.state, end, at: 200, is_exact: false };
+
+        assert!(is_closer(&point, &listed, 250, Some(state(5))));
+        assert!(!is_closer(&point, &listed, 250, Some(state(6))));
+        assert!(!is_closer(&point, &listed, 350, Some(state(1))));
+    }
+
+    #[test]
     fn the_search_goes_on_behind_a_state_that_is_gone() {
         let states = [("4.1", "active", 600), ("2.9", "active", 200), ("2.1", "active", 100)];
         let listed = listing(&states, &[(3, "2.5", 300), (5, "3.2", 700)]);
@@ -233,7 +321,7 @@ mod tests {
         let states = [("2.9", "active", 200), ("2.1", "active", 100)];
         for base in ["0.7", "2.1"] {
             let listed = listing(&states, &[(3, base, 300)]);
-            let warns = |time| warning(&listed, time, &choose(&listed, time).unwrap()).is_some();
+            let warns = |time| warning(&listed, time, choose(&listed, time).unwrap().id).is_some();
             assert_eq!(chosen(&listed, 250), Ok((2, 9)));
             assert_eq!([120, 250, 300].map(warns), [false, true, false]);
         }

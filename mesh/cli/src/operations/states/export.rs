@@ -73,7 +73,7 @@ pub(crate) async fn from_mesh(
         Some(At::State(id)) => StateAt::Named(id),
         Some(At::Time(time)) => {
             let listed = ask(context, name).await?;
-            StateAt::Named(by_time::choose_for(context, name, &listed, time)?.id)
+            StateAt::Named(by_time::choose_for(context, name, &listed, time).await?.id)
         }
     };
     let reader = match context.orders().read_state_in_parts(&name.to_string(), at).await {
@@ -180,7 +180,7 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
             if !listed.states.is_empty()
                 && let Err(why) = by_time::choose(&listed, time) =>
         {
-            return why.failure(context, name);
+            return why.failure(context, name, &listed);
         }
         (Ok(listed), _) if !listed.states.is_empty() => {
             let mut boards: Vec<&str> = listed.states.iter().map(|state| &*state.board).collect();
@@ -193,7 +193,7 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
             );
         }
         (Ok(_), _) => {
-            message += ", and no other board does. Its active makes one when there is a standby";
+            message += ", and no other board does. `checkpoint` makes one";
         }
         (Err(error), _) if error.exit == Exit::NoDaemon => {
             message += ". Start the board to see which one does, or look on the others";

@@ -1,10 +1,13 @@
 //! `restore`: starts a service again from an older state.
 
-use hedgerow_core::interface::views::BoardRole;
+use hedgerow::control::schema::ExtendedStatesView;
+use hedgerow_copies::state::ckpt;
 use serde::Serialize;
 
+use super::ask;
 use super::at::{self, At};
-use super::{ask, by_time};
+use super::by_time::{self, Target, parse};
+use super::changes::{self, Changes};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::instances;
@@ -24,6 +27,13 @@ pub(crate) struct Restored {
     at: Option<u64>,
 }
 
+/// A restore whose state is chosen. Nothing is changed yet.
+pub(crate) struct Restore {
+    name: ShortName,
+    target: Target,
+    listed: Option<ExtendedStatesView>,
+}
+
 /// Starts a service again from an older state.
 ///
 /// # Errors
@@ -33,53 +43,78 @@ pub(crate) async fn restore(
     name: &ShortName,
     wanted: At,
 ) -> Outcome<OrderResult<Restored>> {
-    let name = &instances::shown(context, name).await;
-    let listed = ask(context, name).await;
-    let kept = listed.as_ref().map(|it| it.before_updates.clone()).unwrap_or_default();
-    let left_behind = listed.as_ref().map(|it| it.before_takeovers.clone()).unwrap_or_default();
-    let (id, found) = match wanted {
-        // The board that runs the service says what is wrong if it does not have this state.
-        At::State(id) => {
-            let state = format!("{}.{}", id.epoch.0, id.seq);
-            // A board that does not answer may be the one that runs the service, with an older release.
-            let listed = listed.ok().filter(|listed| listed.silent.is_empty());
-            (
-                id,
-                listed.and_then(|it| it.base.states.into_iter().find(|found| found.state == state)),
-            )
-        }
-        At::Time(time) => {
-            let listed = listed?;
-            if !listed.silent.is_empty() {
-                let silent = listed.silent.join(", ");
-                context.note(&format!("Without the states of {silent}, which did not answer."));
+    Restore::prepare(context, name, wanted).await?.run(context).await
+}
+
+impl Restore {
+    pub(crate) async fn prepare(context: &Context, name: &ShortName, wanted: At) -> Outcome<Self> {
+        let name = instances::shown(context, name).await;
+        let listed = ask(context, &name).await;
+        let id = match wanted {
+            At::State(id) => id,
+            At::Time(time) => {
+                let listed = listed?;
+                if !listed.silent.is_empty() {
+                    let silent = listed.silent.join(", ");
+                    context.note(&format!("Without the states of {silent}, which did not answer."));
+                }
+                let target = by_time::choose_for(context, &name, &listed, time).await?;
+                return Ok(Self { name, target, listed: Some(listed) });
             }
-            let chosen = by_time::choose_for(context, name, &listed, time)?;
-            (chosen.id, chosen.stored)
+        };
+
+        // A board that does not answer may be the one that runs the service, with an older release. That board says what
+        // is wrong if it does not have this state.
+        let (listed, state) = (listed.ok(), ckpt(id).to_string());
+        let complete = listed.as_ref().filter(|listed| listed.silent.is_empty());
+        let stored = complete.and_then(|it| it.states.iter().find(|it| it.state == state));
+        let mut kept =
+            listed.iter().flat_map(|it| it.before_updates.iter().chain(&it.before_takeovers));
+        if id.is_given() && stored.is_none() && kept.all(|it| it.state != state) {
+            // The master would accept the order, and the service would wait for an upload.
+            let list = context.command(&format!("states {name}"));
+            let message = format!("no board has the state {state} of {name}. `{list}` lists them");
+            return Err(Failure::new(Exit::NotFound, "no-such-state", message));
         }
-    };
-    let state = format!("{}.{}", id.epoch.0, id.seq);
-    let kept = kept.iter().find(|it| it.state == state);
-    let is_left_behind = left_behind.iter().any(|it| it.state == state);
-    if id.is_given() && found.is_none() && kept.is_none() && !is_left_behind {
-        // The master would accept the order, and the service would wait for an upload.
-        let list = context.command(&format!("states {name}"));
-        let message = format!("no board has the state 0.{} of {name}. `{list}` lists them", id.seq);
-        return Err(Failure::new(Exit::NotFound, "no-such-state", message));
+        Ok(Self { target: Target::listed(listed.as_ref(), id, stored), name, listed })
     }
-    let is_on_active =
-        !is_left_behind && found.as_ref().is_none_or(|it| it.board_role() == BoardRole::Active);
-    context.orders().restore_state(&name.to_string(), id, is_on_active).await?;
-    let done = Restored {
-        done: "restored",
-        object: name.to_string(),
-        state,
-        at: kept.map(|it| it.at).or(found.and_then(|found| found.at)),
-    };
-    let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-    let way_back = way_back(context, &[name.to_string()]);
-    let sentence = format!("{name} runs again from state {}{of}. {way_back}", done.state);
-    Ok(OrderResult { value: done, sentence })
+
+    /// What the restore would change.
+    pub(crate) async fn changes(&self, context: &Context) -> Outcome<Changes> {
+        // A state of the present data would push the second newest one out, unless something else keeps that.
+        let states = self.listed.iter().flat_map(|it| &it.states);
+        let mut ids = Vec::from_iter(states.clone().filter_map(|it| parse(&it.state)));
+        ids.sort_unstable();
+        ids.dedup();
+        let id = self.target.id;
+        let is_pinned = states.filter(|it| it.pinned).any(|it| parse(&it.state) == Some(id));
+        let is_at_risk =
+            !id.is_given() && !is_pinned && ids.iter().rev().take(2).any(|it| *it == id);
+
+        let present = ids.last().copied().filter(|_| is_at_risk);
+        changes::between(context, &self.name, present, &self.target).await
+    }
+
+    pub(crate) async fn run(self, context: &Context) -> Outcome<OrderResult<Restored>> {
+        let Self { name, target: Target { id, at, is_at_hand }, listed } = self;
+        context.orders().restore_state(&name.to_string(), id, is_at_hand).await?;
+
+        let (object, state) = (name.to_string(), ckpt(id).to_string());
+        let of = at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
+        let has_history = listed.is_some_and(|it| it.history.iter().any(|it| it.to.is_none()));
+        let rewind = match has_history {
+            true => ask(context, &name).await.ok().and_then(|mut it| it.rewinds.pop()),
+            false => None,
+        };
+        let undo = rewind.filter(|it| it.state == state).map_or(String::new(), |it| {
+            let command = format!("restore {name} --at \"{}\"", at::local(it.at.saturating_sub(1)));
+            context.hint("To undo this, run `{}`. ", &command)
+        });
+
+        let way_back = way_back(context, std::slice::from_ref(&object));
+        let sentence = format!("{name} runs again from state {state}{of}. {undo}{way_back}");
+        Ok(OrderResult { value: Restored { done: "restored", object, state, at }, sentence })
+    }
 }
 
 /// Says how to get back the files that a restore of these services has replaced.

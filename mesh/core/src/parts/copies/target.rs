@@ -136,7 +136,9 @@ impl Copies {
     ) {
         let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
         let spec = row.and_then(|row| ctx.specs.get(&row.spec));
-        if spec.is_some_and(ServiceSpec::has_default_history) {
+        // A board without a role does not get a new specification, and must not keep its states forever.
+        let has_left = row.is_some_and(|row| row.boards().all(|board| board != ctx.me.id()));
+        if spec.map_or(has_left, ServiceSpec::has_default_history) {
             let kept = older_states(ctx, instance);
             let count = kept.len() * usize::from(100_u8.saturating_sub(percent)) / 100;
             self.keep_with(ctx, instance, &kept[..count]);
@@ -237,18 +239,13 @@ impl Copies {
 }
 
 /// The history of an instance that its specification wants, newest first. A board without a role in the service keeps
-/// those that the file asks for, too: it may be the only board that has them.
+/// it too: it may be the only board that has it.
 fn older_states(ctx: &CallContext<'_>, instance: &Instance) -> Vec<CheckpointId> {
     let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
     let Some(row) = row else { return Vec::new() };
     match ctx.specs.get(&row.spec) {
         Some(spec) if spec.has_default_history() => {
-            let has_role = [Some(row.active), row.standby, row.fill].contains(&Some(ctx.me.id()));
-            if has_role {
-                history(ctx.holdings.dated(instance), DEFAULT_HISTORY)
-            } else {
-                Vec::new()
-            }
+            history(ctx.holdings.dated(instance), DEFAULT_HISTORY)
         }
         Some(spec) => history(ctx.holdings.dated(instance), spec.later.keep_states),
         // An operator has changed the specification. The new one may be in transit, and boards without a role in the

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hedgerow_copies::disk::{is_nearly_full, lacks_space};
-use hedgerow_copies::kept::History;
 use hedgerow_copies::kept::undo_list::{SPACE_FACTOR, UndoState, days_of};
+use hedgerow_copies::kept::{History, log_hours_of};
 use hedgerow_copies::queue::Queue;
 use hedgerow_copies::worker::undo::adopt;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
@@ -40,6 +40,7 @@ struct Situation {
     base: CheckpointId,
     days: u16,
     history: History,
+    log_hours: u16,
     has_log: bool,
     commits: bool,
     /// Changes when this board loses an undo state, which the other board may still have.
@@ -73,6 +74,7 @@ impl Situation {
             base: row.base,
             days: days_of(spec),
             history: History::of(spec),
+            log_hours: log_hours_of(spec),
             has_log: spec.later.log.is_some(),
             commits: spec.replicate.commit == Commit::Standby,
             losses,
@@ -138,13 +140,15 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, history, has_log, commits, here, peer, .. }, of) =
+        let (Situation { base, days, history, log_hours, has_log, commits, here, peer, .. }, of) =
             (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {
             worker.storage.catalog.history = history;
+            worker.storage.catalog.log_hours = Some(log_hours);
             worker.storage.has_log = has_log;
+            worker.storage.maintain_history();
             let adopted = here.map_or(Ok(()), |writer| adopt(worker, writer, commits));
             let expired = worker.storage.expire_undo_states(elapsed.as_secs(), days, Some(base));
             expired.map_err(failed)?;

@@ -1,11 +1,13 @@
 //! The states from before updates and takeovers in the answer of `states`.
 
+use std::cmp::Reverse;
 use std::ops::Deref;
 use std::time::Duration;
 
 use futures::future::join_all;
 use hedgerow_copies::kept::undo_list::UndoState;
 use hedgerow_copies::state::ckpt;
+use hedgerow_copies::storage::history::Period;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
@@ -43,6 +45,22 @@ pub struct ExtendedStatesView {
     /// The latest times at which the service went back to older data, oldest first.
     #[serde(default)]
     pub rewinds: Vec<RewindView>,
+    /// The times of which each second can be restored, newest first.
+    #[serde(default)]
+    pub history: Vec<PeriodView>,
+}
+
+/// A time for which a board has the whole write log. Times are unix seconds.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PeriodView {
+    /// Its first second.
+    pub from: u64,
+    /// Its last second. None: it lasts until now.
+    pub to: Option<u64>,
+    /// The name of the board.
+    pub board: String,
 }
 
 /// A restore, a rollback with data, a failed trial or a forced recovery.
@@ -98,9 +116,10 @@ impl Client {
         let question = Question { wants_advice: false, wants_space: true };
         let asked =
             join_all(boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, question)));
-        let others_asked = join_all(others.iter().map(|(board, _)| {
-            timeout(OTHERS_TIMEOUT, self.ask_for_undo(*board, &name, Question::default()))
-        }));
+        let others_asked =
+            join_all(others.iter().map(|(board, _)| {
+                timeout(OTHERS_TIMEOUT, self.ask_for_undo(*board, &name, question))
+            }));
         let (listings, other_listings) = tokio::join!(asked, others_asked);
 
         // The boards have dropped their lost states by now.
@@ -108,21 +127,32 @@ impl Client {
         let Reply::States(base) = reply else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
 
-        let (mut updates, mut takeovers) = (Vec::new(), Vec::new());
+        let (mut updates, mut takeovers, mut history) = (Vec::new(), Vec::new(), Vec::new());
         for ((_, board), listing) in boards.iter().zip(listings) {
             let listing = listing.unwrap_or_default();
+            history.extend(periods_of(&listing.periods, board, true));
             updates.extend(listing.states.into_iter().map(|it| (it, board)));
             takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
         }
         // A former active may have no role any more.
         for ((_, board), listing) in others.iter().zip(other_listings) {
             let listing = listing.ok().flatten().unwrap_or_default();
+            history.extend(periods_of(&listing.periods, board, false));
             takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
         }
         let (before_updates, before_takeovers) = (views_of(updates), views_of(takeovers));
 
+        history.sort_by_key(|it| Reverse((it.to.unwrap_or(u64::MAX), it.from)));
+
         let rewinds = self.query(move |_, node| rewinds_of(node, &name)).await?;
-        Ok(ExtendedStatesView { base, before_updates, before_takeovers, stored_bytes, rewinds })
+        Ok(ExtendedStatesView {
+            base,
+            before_updates,
+            before_takeovers,
+            stored_bytes,
+            rewinds,
+            history,
+        })
     }
 }
 
@@ -136,6 +166,15 @@ fn views_of(mut copies: Vec<(UndoState, &String)>) -> Vec<UndoStateView> {
         boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
     });
     states.rev().collect()
+}
+
+/// The log of a board without a role has ended, although that board cannot tell.
+fn periods_of(periods: &[Period], board: &str, has_role: bool) -> Vec<PeriodView> {
+    let view = |it: &Period| {
+        let to = Some(it.to).filter(|_| !(it.is_open && has_role));
+        PeriodView { from: it.from, to, board: board.to_owned() }
+    };
+    periods.iter().map(view).collect()
 }
 
 fn rewinds_of(node: &Node, name: &Name) -> Vec<RewindView> {

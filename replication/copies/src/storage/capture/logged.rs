@@ -85,6 +85,7 @@ pub(crate) fn finish(
     );
 
     storage.check_for_loss(id, size);
+    storage.maintain_history();
     // This state includes the whole log that the board received as a standby. After an error, the next capture removes
     // that log.
     let _ = log::remove_before(&storage.site.log_folder().inbox(), ckpt(id));

@@ -1,0 +1,101 @@
+//! The history: a service returns to any second.
+
+use hedgerow_sys::clock::unix_now;
+
+use super::*;
+
+const ALONE: &str = "name = 'notes'\ncommand = ['sleep', '1000']\nstate = 'state'\n\
+                     place.constraints = ['node.hostname == 1']\n";
+
+/// Runs a script. Returns the next second as `--at` takes it, and the files of that second.
+fn change(cluster: &Cluster, board: usize, script: &str) -> (String, Content) {
+    write(cluster, board, script);
+    let written = unix_now();
+    until("the next second begins", || unix_now() > written);
+    let time = jiff::Timestamp::from_second(written as i64 + 1).unwrap();
+    (time.to_string(), content(&live_folder(cluster, board)))
+}
+
+fn until_history_is_open(cluster: &Cluster) {
+    until("the history lasts until now", || {
+        let listed = cluster.boards[0].states("notes");
+        listed["history"][0].get("to").is_some_and(|to| to.is_null())
+    });
+}
+
+/// Changes that leave more states behind than a board keeps without a history. Bulk data breaks the log once.
+fn changes(cluster: &Cluster, board: usize) -> Vec<(String, Content)> {
+    let mut seconds = vec![
+        change(cluster, board, "echo one | tee word > data; sync word data"),
+        change(cluster, board, "echo two >> word; mv data old; sync word ."),
+    ];
+    write(cluster, board, "dd if=/dev/urandom of=data bs=1M count=6 iflag=fullblock conv=fsync");
+    exported(&cluster.boards[0], &[]);
+
+    for number in 0..3 {
+        let script = format!("echo {number} | dd of=data bs=1M seek={number} conv=notrunc,fsync");
+        seconds.push(change(cluster, board, &script));
+        exported(&cluster.boards[0], &[]);
+    }
+    seconds.push(change(cluster, board, "rm data; echo last > word; sync word ."));
+    seconds
+}
+
+fn assert_exports(cluster: &Cluster, seconds: &[(String, Content)]) {
+    for (time, files) in seconds {
+        assert!(exported(&cluster.boards[0], &["--at", time]) == *files, "{time}");
+    }
+}
+
+#[test]
+fn each_second_outlasts_a_takeover_and_its_restore_can_be_undone() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (first, second) = protected(&cluster);
+    write(&cluster, first, "touch word; sync word");
+    until_history_is_open(&cluster);
+    let mut seconds = changes(&cluster, first);
+    assert_exports(&cluster, &seconds);
+
+    cluster.cut_power(first);
+    until_runs_on(&cluster, second);
+    cluster.up(first);
+    protected(&cluster);
+    seconds.push(change(&cluster, second, "echo later > word; sync word"));
+    assert_exports(&cluster, &seconds);
+
+    let preview = cluster.boards[0].json(&["restore", "notes", "--at", &seconds[3].0, "--dry-run"]);
+    let paths = ["added", "changed", "removed"].map(|kind| preview[kind][0]["path"].as_str());
+    assert_eq!(paths, [Some("data"), Some("word"), None], "{preview}");
+
+    for (time, files) in [&seconds[3], &seconds[6]] {
+        cluster.boards[0].json(&["restore", "notes", "--at", time, "--yes"]);
+        until_both_have(&cluster, files);
+    }
+}
+
+#[test]
+fn one_board_keeps_each_second_until_the_history_is_turned_off() {
+    let Some(mut cluster) = Cluster::with(DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], ALONE)]);
+    until_history_is_open(&cluster);
+    let seconds = changes(&cluster, 1);
+
+    cluster.cut_power(1);
+    cluster.up(1);
+    until_runs_on(&cluster, 1);
+    assert_exports(&cluster, &seconds);
+    cluster.boards[0].json(&["restore", "notes", "--at", &seconds[3].0]);
+    assert!(content(&live_folder(&cluster, 1)) == seconds[3].1);
+
+    let size = |it: &serde_json::Value| it.as_u64().unwrap() >> 20;
+    assert_eq!(size(&cluster.boards[0].json(&["volume", "ls"])["volumes"][0]["bytes"]), 6);
+    write(&cluster, 1, "rm data; sync .");
+    let usage = &cluster.boards[0].json(&["df", "1"])["boards"][0]["instances"][0];
+    assert_eq!(size(&usage["data_bytes"]), 0, "{usage}");
+
+    let off = format!("{ALONE}keep_states = {{ hourly = 0, daily = 0, update_days = 0 }}");
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &off)]);
+    until("the logs are gone", || !cluster.boards[1].home.join(VOLUME).join("history").exists());
+    let refused = cluster.boards[0].try_json(&["restore", "notes", "--at", &seconds[0].0]);
+    assert_eq!(refused.code, Some(4), "{refused:?}");
+}

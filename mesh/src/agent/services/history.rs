@@ -1,0 +1,166 @@
+//! The agent's part of the [history](hedgerow_copies::storage::history): states for a log that no board receives, states of
+//! past seconds, and the end of the history on boards that a service has left.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hedgerow_copies::kept::History;
+use hedgerow_copies::kept::undo_list::DAY_S;
+use hedgerow_copies::storage::history::Point;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Command;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::wire::WIRE_IN_PLACE;
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::tasks::spawn;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::states::{row_of, survives_reboot};
+use crate::agent::Client;
+use crate::remote::pipe::{NO_STATE, Result, error, failed};
+use crate::remote::undo::Question;
+
+/// The time between two looks at the services that have left this board.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The history of such a service stays until its newest state is this old: as long as its daily states would.
+const LEFT_S: u64 = 7 * DAY_S;
+/// Its age counts only after this time, because the clock may be wrong after a boot.
+const AGE_INTERVAL: Duration = Duration::from_secs(3600);
+/// A service may rename files that the state of a past second needs, while that state is being made.
+const ATTEMPTS_MAX: u32 = 3;
+
+impl Client {
+    /// Runs until the node stops.
+    pub(super) async fn keep_history(self) {
+        tokio::join!(self.capture_lone_logs(), self.expire_left_histories());
+    }
+
+    async fn capture_lone_logs(&self) {
+        let requests = self.query(|services, _| services.copies.feeds.state_requests.subscribe());
+        let Ok(mut requests) = requests.await else { return };
+        let mut running = BTreeMap::<Instance, JoinHandle<_>>::new();
+        loop {
+            let instance = tokio::select! {
+                request = requests.recv() => request,
+                () = self.services.queries.closed() => return,
+            };
+            let Ok(instance) = instance else { continue };
+            running.retain(|_, task| !task.is_finished());
+            running
+                .entry(instance.clone())
+                .or_insert_with(|| spawn(self.clone().begin_run(instance)));
+        }
+    }
+
+    /// After a failure, the feed asks again.
+    async fn begin_run(self, instance: Instance) -> Result<()> {
+        let of = instance.clone();
+        let state = self.query(move |services, node| {
+            let (spec, _) = node.ordered(&of)?;
+            // Any other service would return to this state after a power cut.
+            let is_wanted = survives_reboot(spec) && History::of(spec) != History::Off;
+            let is_known_to_all = node.members().below(WIRE_IN_PLACE).next().is_none();
+            let state = spec.state.as_ref().filter(|_| is_wanted && is_known_to_all)?.to_string();
+            Some((state, services.copies.store_for(&of).ok()?))
+        });
+        let Some((state, queue)) = state.await.map_err(failed)? else { return Ok(()) };
+
+        if queue.run(move |worker| worker.storage.can_begin_run(&state)).await.map_err(failed)? {
+            self.answer(Command::Capture(instance)).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    async fn expire_left_histories(&self) {
+        let (mut asked, mut aged_at) = (BTreeMap::<Instance, SpecHash>::new(), Instant::now());
+        while self.runs_after(POLL_INTERVAL).await {
+            let left = self.left_instances().await;
+            asked.retain(|instance, _| left.contains_key(instance));
+            let checks_age = aged_at.elapsed() >= AGE_INTERVAL;
+            if checks_age {
+                aged_at = Instant::now();
+            }
+
+            for (instance, (active, order)) in left {
+                // Only the boards of a service get its new file.
+                let mut is_off = false;
+                if asked.get(&instance) != Some(&order) {
+                    let name = instance.to_string();
+                    let listing = self.ask_for_undo(active, &name, Question::default()).await;
+                    asked.extend(listing.is_some().then(|| (instance.clone(), order)));
+                    is_off = listing.is_some_and(|it| it.is_history_off);
+                }
+                if is_off || checks_age {
+                    let before = if is_off { u64::MAX } else { unix_now().saturating_sub(LEFT_S) };
+                    let job = self.scrub_job(&instance, move |worker| {
+                        worker.storage.drop_history_if_older(before);
+                        Ok(())
+                    });
+                    // The next hour tries again.
+                    let _ = job.await;
+                }
+            }
+        }
+    }
+
+    /// The instances that have a store here, but no role for this board. Each has its active and its order.
+    async fn left_instances(&self) -> BTreeMap<Instance, (NodeId, SpecHash)> {
+        let left = self.query(|services, node| {
+            let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+            let left = rows.filter(|row| !row.removing && row.boards().all(|it| it != node.id()));
+            let stored = left.filter(|row| services.copies.store(&row.instance()).is_some());
+            stored.map(|row| (row.instance(), (row.active, row.spec))).collect()
+        });
+        left.await.unwrap_or_default()
+    }
+
+    /// Serves [`Request::Find`](crate::remote::history::Request::Find).
+    pub(in crate::agent) async fn find_point(
+        &self,
+        name: &Name,
+        at: u64,
+        now: u64,
+    ) -> Result<Option<Point>> {
+        let Some(queue) = self.store_queue(name).await? else { return Ok(None) };
+        queue
+            .run(move |worker| worker.storage.find_point(at, now))
+            .await
+            .map_err(failed)?
+            .map_err(failed)
+    }
+
+    /// Serves [`Request::Keep`](crate::remote::history::Request::Keep).
+    pub(in crate::agent) async fn keep_point(
+        &self,
+        name: &Name,
+        point: Point,
+    ) -> Result<CheckpointId> {
+        let gone = || error(NO_STATE, "its history is gone");
+        let (queue, name) = (self.store_queue(name).await?.ok_or_else(gone)?, name.clone());
+        let found = self.query(move |_, node| {
+            let instance = node.directory().instance_named(&name);
+            let row = row_of(node, &instance);
+            (row.is_some_and(|row| row.active == node.id()), row.map(|row| row.base), instance)
+        });
+        let (is_active, base, instance) = found.await.map_err(failed)?;
+
+        let mut attempt = 1;
+        loop {
+            if is_active {
+                // Without this state, a change of the service may damage the new one. Its reader would find that.
+                let _ = self.capture(&instance).await;
+            }
+            let kept = queue.run(move |worker| worker.storage.keep_point(point, base));
+            match kept.await.map_err(failed)? {
+                Err(error) if error.is_loss() && is_active && attempt < ATTEMPTS_MAX => {
+                    attempt += 1
+                }
+                kept => return kept.map_err(failed),
+            }
+        }
+    }
+}
