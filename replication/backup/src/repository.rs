@@ -18,8 +18,19 @@ use crate::{Backup, Error, Result, Target};
 pub(crate) const BACKUPS: &str = "backups";
 /// The longest JSON in the file of a backup or an inventory.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
-/// The entries that operating systems create on an empty disk.
-const FILE_SYSTEM_ENTRIES: [&str; 3] = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
+/// The entries that operating systems, Synology and QNAP create on an empty disk or share.
+const FILE_SYSTEM_ENTRIES: [&str; 10] = [
+    "lost+found",
+    "System Volume Information",
+    "$RECYCLE.BIN",
+    "Thumbs.db",
+    "desktop.ini",
+    "#recycle",
+    "#snapshot",
+    "@eaDir",
+    "@Recycle",
+    "@Recently-Snapshot",
+];
 
 /// A folder with backups, and its key. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -127,7 +138,8 @@ impl Repository {
     pub fn change_passphrase(&self, passphrase: &str) -> Result<()> {
         let (target, old) = (self.target(), self.target().names(KEYS)?);
         self.key().store(target, KEYS, passphrase)?;
-        old.iter().try_for_each(|name| target.remove(&format!("{KEYS}/{name}")))?;
+        let mut old = old.iter().filter(|name| !FILE_SYSTEM_ENTRIES.contains(&name.as_str()));
+        old.try_for_each(|name| target.remove(&format!("{KEYS}/{name}")))?;
         target.sync(KEYS)
     }
 

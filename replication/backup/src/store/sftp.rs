@@ -132,20 +132,29 @@ impl Sftp {
             String::from_utf8_lossy(&bytes).into_owned()
         });
         let options = SftpOptions::new().flush_interval(Duration::ZERO);
-        if let Ok(session) = Session::new(input, output, options).await {
-            return Ok(Connection { session, is_broken: AtomicBool::new(false), _ssh: ssh });
-        }
+        let error = match Session::new(input, output, options).await {
+            Ok(session) => {
+                return Ok(Connection { session, is_broken: AtomicBool::new(false), _ssh: ssh });
+            }
+            Err(error) => error,
+        };
         let said = tokio::time::timeout(Duration::from_secs(2), said).await;
-        Err(self.refusal(&said.ok().and_then(Result::ok).unwrap_or_default()))
+        Err(self.refusal(&error, &said.ok().and_then(Result::ok).unwrap_or_default()))
     }
 
-    fn refusal(&self, said: &str) -> io::Error {
+    /// Why no session has begun. `said` is the error output of `ssh`.
+    fn refusal(&self, error: &Error, said: &str) -> io::Error {
         let last =
             said.lines().rfind(|it| !it.trim().is_empty()).unwrap_or("the server has no SFTP");
         let (last, host) = (one_line(last), &self.host);
         let is_final = ["Host key", "Permission denied", "authentication", "subsystem"];
         let refuse = |why| io::Error::other(self.refused.get_or_init(|| why).clone());
-        if said.contains("IDENTIFICATION HAS CHANGED") {
+        // Any text reads as a huge length of the first message.
+        if matches!(error, Error::SftpServerHelloMsgTooLong { .. }) {
+            refuse(format!(
+                "its login prints text before SFTP begins. Remove that greeting, for example from .bashrc: `ssh {host} true` must print nothing"
+            ))
+        } else if said.contains("IDENTIFICATION HAS CHANGED") {
             refuse(format!(
                 "its host key has changed, so it may be another computer. `ssh {host}` shows the new key"
             ))
@@ -291,4 +300,22 @@ async fn read_piece(file: &File, offset: u64, length: usize) -> Result<Vec<u8>, 
     }
     bytes.truncate(length);
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_greeting_of_the_login_is_named_and_not_retried() {
+        let store = Sftp::new("nas".to_owned(), "saved");
+        let login = async || {
+            let greeting = &b"Welcome to the NAS\n"[..];
+            let session = Session::new(tokio::io::sink(), greeting, SftpOptions::new()).await;
+            Err::<(), _>(store.refusal(&session.unwrap_err(), ""))
+        };
+        let error = store.retries.run(0, login).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Other);
+        assert!(error.to_string().contains("its login prints text"), "{error}");
+    }
 }

@@ -178,6 +178,25 @@ fn only_the_last_folder_is_created_and_two_that_create_it_share_one_key() {
 }
 
 #[test]
+fn the_entries_that_a_nas_puts_into_each_folder_are_ignored() {
+    let litter = |folder: &Path| {
+        ["#recycle", "@eaDir"].iter().for_each(|it| fs::create_dir(folder.join(it)).unwrap());
+        fs::write(folder.join("Thumbs.db"), "pictures").unwrap();
+    };
+    let folder = temp_dir();
+    litter(folder.path());
+    let repository = Repository::create(folder.path(), PASSPHRASE).unwrap();
+    back_up(&repository, 0..3);
+    for name in ["keys", "backups", "data", "inventory", "running"] {
+        litter(&folder.path().join(name));
+    }
+    back_up(&repository, 3..6);
+    repository.prune(last(1), &[]).unwrap();
+    repository.change_passphrase("new").unwrap();
+    assert_intact(&repository, 1);
+}
+
+#[test]
 fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
     let (folder, repository) = new();
     let first = back_up(&repository, 0..10);
