@@ -43,6 +43,9 @@ pub struct Pruned {
     pub written_bytes: u64,
     /// Why some work was left for a later prune.
     pub postponed: Option<String>,
+    /// Whether the bucket keeps the removed files as old versions. Only its lifecycle rules free their space.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_versions: bool,
 }
 
 struct Prune<'a> {
@@ -135,6 +138,7 @@ impl Repository {
             }
         }
         if prune.done.removed_bytes > 0 {
+            prune.done.keeps_versions = self.target().store.keeps_versions();
             prune.write_inventory()?;
             // After an error, the next backup writes the reserve.
             let _ = self.target().ensure_reserve(&marker);

@@ -41,6 +41,10 @@ pub(crate) trait Store: Send + Sync + fmt::Debug {
     fn remove_folder(&self, folder: &str) -> io::Result<()>;
     /// Makes the removals and renames in a folder durable.
     fn sync(&self, folder: &str) -> io::Result<()>;
+    /// Whether a removal has shown that the server keeps removed files as old versions.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
     /// None if it repeats no request.
     fn retries(&self) -> Option<&remote::Retries> {
         None

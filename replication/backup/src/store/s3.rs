@@ -1,22 +1,27 @@
 //! A bucket of an S3 server. Its listings must show each write at once.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::BASE64;
+use md5::{Digest as _, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::HeaderMap;
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 use rustls::{ClientConfig, RootCertStore};
-use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
 use rusty_s3::{Bucket, Credentials, S3Action as _, UrlStyle};
 
 use super::remote::{Retries, one_line, transient};
 use super::{Entry, Store, push};
+use crate::pack::FILE_BYTES_MAX;
 
 /// The variables that are read, as the tools of AWS name them.
 pub(crate) const VARIABLES: [&str; 7] =
@@ -34,13 +39,25 @@ const XML_BYTES_MAX: usize = 4 << 20;
 const PAGES_MAX: usize = 10_000;
 /// Some servers have no other answer than 500 for a full disk.
 const INTERNAL_ERRORS_MAX: u32 = 5;
+/// The longest name of a region, and the longest id of a version.
+const REGION_BYTES_MAX: usize = 32;
+const VERSION_BYTES_MAX: usize = 1024;
 const COPY_SOURCE: &str = "x-amz-copy-source";
+const CHECKSUM: &str = "content-md5";
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
 
 #[derive(Debug)]
 pub(crate) struct S3 {
     client: Client,
+    /// None: Amazon's, which depends on the region.
+    endpoint: Option<Url>,
     bucket: Bucket,
+    /// The bucket in the region that the server has named. It replaces `bucket`.
+    relocated: OnceLock<Bucket>,
+    /// The version of each file that a rename has created, if the bucket has versions.
+    copies: Mutex<BTreeMap<String, String>>,
+    keeps_versions: AtomicBool,
     credentials: Credentials,
     /// Empty, or with a final slash.
     prefix: String,
@@ -70,7 +87,8 @@ impl S3 {
             |it: &&str| it.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
         let name = names.next().filter(is_bucket).filter(|_| path.split('/').all(|it| it != ".."));
         let name = name.ok_or("write s3://BUCKET/FOLDER, or s3:https://HOST/BUCKET/FOLDER")?;
-        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let is_given = endpoint.is_some();
+        let endpoint = endpoint.unwrap_or_else(|| amazon(&region));
         let wrong = || {
             format!(
                 "write s3:https://HOST/BUCKET/FOLDER, or s3://BUCKET/FOLDER with {}=https://HOST",
@@ -86,8 +104,12 @@ impl S3 {
         })?;
         Ok(Self {
             client: client(&endpoint).map_err(|error| error.to_string())?,
+            endpoint: is_given.then(|| endpoint.clone()),
             bucket: Bucket::new(endpoint, UrlStyle::Path, name.to_owned(), region)
                 .map_err(|_| wrong())?,
+            relocated: OnceLock::new(),
+            copies: Mutex::default(),
+            keeps_versions: AtomicBool::new(false),
             credentials: match variable(TOKEN) {
                 Some(token) => Credentials::new_with_token(id, secret, token),
                 None => Credentials::new(id, secret),
@@ -101,22 +123,91 @@ impl S3 {
         format!("{}{file}", self.prefix)
     }
 
+    /// Sends a request. If the refusal names another region, this and all later requests go there.
+    async fn send(&self, request: impl Fn(&Bucket) -> RequestBuilder) -> io::Result<Response> {
+        if let Some(bucket) = self.relocated.get() {
+            return request(bucket).send().await.map_err(link_fault);
+        }
+        let answer = request(&self.bucket).send().await.map_err(link_fault)?;
+        let region = named_region(&answer).filter(|it| *it != self.bucket.region());
+        match region.and_then(|it| self.in_region(it)) {
+            Some(bucket) => {
+                request(self.relocated.get_or_init(|| bucket)).send().await.map_err(link_fault)
+            }
+            None => Ok(answer),
+        }
+    }
+
+    /// An address that the user has given stays.
+    fn in_region(&self, region: &str) -> Option<Bucket> {
+        let endpoint = self.endpoint.clone().or_else(|| amazon(region).parse().ok())?;
+        Bucket::new(endpoint, UrlStyle::Path, self.bucket.name().to_owned(), region.to_owned()).ok()
+    }
+
     /// Sends a request whose answer is XML or empty.
     fn call(
         &self,
         bytes: usize,
-        request: impl Fn() -> RequestBuilder + Sync,
-    ) -> io::Result<String> {
+        request: impl Fn(&Bucket) -> RequestBuilder + Sync,
+    ) -> io::Result<(HeaderMap, String)> {
         let failures = AtomicU32::new(0);
         self.retries.run(bytes, async || {
-            let answer = request().send().await.map_err(link_fault)?;
+            let answer = self.send(&request).await?;
             let is_final = answer.status() == StatusCode::INTERNAL_SERVER_ERROR
                 && failures.fetch_add(1, Ordering::Relaxed) >= INTERNAL_ERRORS_MAX;
-            xml(answer).await.map_err(|error| match is_final {
+            let headers = answer.headers().clone();
+            xml(answer).await.map(|text| (headers, text)).map_err(|error| match is_final {
                 true => io::Error::other(format!("{error}. Its disk may be full: look at its log")),
                 false => error,
             })
         })
+    }
+
+    fn copy(&self, from: &str, to: &str) -> io::Result<HeaderMap> {
+        let (key, source) = (self.key(to), format!("/{}/{}", self.bucket.name(), self.key(from)));
+        let source = utf8_percent_encode(&source, ESCAPED).to_string();
+        let copied = self.call(0, |bucket| {
+            let mut action = bucket.put_object(Some(&self.credentials), &key);
+            action.headers_mut().insert(COPY_SOURCE, &source);
+            let request = self.client.put(action.sign(SIGNED_FOR));
+            request.header("content-length", 0).header(COPY_SOURCE, &source)
+        });
+        match copied {
+            Ok((headers, text)) if text.contains("CopyObjectResult") => Ok(headers),
+            Ok(_) => Err(not_s3()),
+            // Only packs and key files are renamed.
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                self.put(to, &self.read(from, 0, FILE_BYTES_MAX)?.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// A bucket with Object Lock demands a checksum, and all servers know this one.
+    fn put(&self, file: &str, bytes: &Bytes) -> io::Result<HeaderMap> {
+        let (key, checksum) = (self.key(file), BASE64.encode(&Md5::digest(bytes)));
+        let answer = self.call(bytes.len(), |bucket| {
+            let mut action = bucket.put_object(Some(&self.credentials), &key);
+            action.headers_mut().insert(CHECKSUM, &checksum);
+            let request = self.client.put(action.sign(SIGNED_FOR)).header(CHECKSUM, &checksum);
+            request.header("content-length", bytes.len()).body(bytes.clone())
+        });
+        answer.map(|(headers, _)| headers)
+    }
+
+    fn delete(&self, file: &str, version: Option<&str>) -> io::Result<()> {
+        let key = self.key(file);
+        let (headers, _) = self.call(0, |bucket| {
+            let mut action = bucket.delete_object(Some(&self.credentials), &key);
+            if let Some(version) = version {
+                action.query_mut().insert("versionId", version);
+            }
+            self.client.delete(action.sign(SIGNED_FOR))
+        })?;
+        if header(&headers, "x-amz-delete-marker") == Some("true") {
+            self.keeps_versions.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }
 
@@ -125,15 +216,24 @@ impl Store for S3 {
         Some(&self.retries)
     }
 
+    fn keeps_versions(&self) -> bool {
+        self.keeps_versions.load(Ordering::Relaxed)
+    }
+
     fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut action) =
-            (Vec::new(), self.bucket.list_objects_v2(Some(&self.credentials)));
+        let (mut entries, mut token) = (Vec::new(), None::<String>);
         let prefix = self.key(folder) + if folder.is_empty() { "" } else { "/" };
-        action.with_prefix(&prefix);
-        action.with_delimiter("/");
         for _ in 0..PAGES_MAX {
-            let text = self.call(0, || self.client.get(action.sign(SIGNED_FOR)))?;
-            let page = ListObjectsV2::parse_response(&text).map_err(|_| not_s3())?;
+            let (_, text) = self.call(0, |bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(&prefix);
+                action.with_delimiter("/");
+                if let Some(token) = &token {
+                    action.with_continuation_token(token);
+                }
+                self.client.get(action.sign(SIGNED_FOR))
+            })?;
+            let page = parse_listing(&text).ok_or_else(not_s3)?;
             let files = page.contents.into_iter().map(|it| {
                 (
                     it.key,
@@ -153,7 +253,7 @@ impl Store for S3 {
                 }
             }
             match page.next_continuation_token.filter(|it| !it.is_empty()) {
-                Some(token) => action.with_continuation_token(token),
+                Some(next) => token = Some(next),
                 None if element(&text, "IsTruncated") == "true" => break,
                 None => return Ok(entries),
             }
@@ -164,9 +264,11 @@ impl Store for S3 {
     fn read(&self, file: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let (key, last) = (self.key(file), offset + length.max(1) as u64 - 1);
         self.retries.run(length, async || {
-            let url = self.bucket.get_object(Some(&self.credentials), &key).sign(SIGNED_FOR);
-            let request = self.client.get(url).header("range", format!("bytes={offset}-{last}"));
-            let answer = request.send().await.map_err(link_fault)?;
+            let request = |bucket: &Bucket| {
+                let url = bucket.get_object(Some(&self.credentials), &key).sign(SIGNED_FOR);
+                self.client.get(url).header("range", format!("bytes={offset}-{last}"))
+            };
+            let answer = self.send(request).await?;
             let has_range = offset == 0 || answer.headers().contains_key("content-range");
             match answer.status() {
                 StatusCode::RANGE_NOT_SATISFIABLE => Ok(Vec::new()),
@@ -177,24 +279,17 @@ impl Store for S3 {
     }
 
     fn write(&self, _: &str, file: &str, bytes: &Bytes) -> io::Result<()> {
-        let key = self.key(file);
-        let action = self.bucket.put_object(Some(&self.credentials), &key);
-        let request =
-            || self.client.put(action.sign(SIGNED_FOR)).header("content-length", bytes.len());
-        self.call(bytes.len(), || request().body(bytes.clone())).map(drop)
+        self.put(file, bytes).map(drop)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (key, source) = (self.key(to), format!("/{}/{}", self.bucket.name(), self.key(from)));
-        let source = utf8_percent_encode(&source, ESCAPED).to_string();
-        let mut action = self.bucket.put_object(Some(&self.credentials), &key);
-        action.headers_mut().insert(COPY_SOURCE, &source);
-        let request = || self.client.put(action.sign(SIGNED_FOR)).header("content-length", 0);
-        match self.call(0, || request().header(COPY_SOURCE, &source))?.contains("CopyObjectResult")
-        {
-            true => self.remove(from),
-            false => Err(not_s3()),
+        let headers = self.copy(from, to)?;
+        let version = header(&headers, "x-amz-version-id");
+        if let Some(version) = version.filter(|it| *it != "null" && it.len() <= VERSION_BYTES_MAX) {
+            let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
+            copies.insert(to.to_owned(), version.to_owned());
         }
+        self.remove(from)
     }
 
     /// Each process looks for foreign files after it has written its own. So at most one of them succeeds.
@@ -213,10 +308,14 @@ impl Store for S3 {
         Err(io::Error::other("another command is creating it: repeat this one"))
     }
 
+    /// A bucket with versions keeps the original of a renamed file, as its owner wants. The copy must not stay, too.
     fn remove(&self, file: &str) -> io::Result<()> {
-        let key = self.key(file);
-        let action = self.bucket.delete_object(Some(&self.credentials), &key);
-        self.call(0, || self.client.delete(action.sign(SIGNED_FOR))).map(drop)
+        let copy = self.copies.lock().unwrap_or_else(PoisonError::into_inner).remove(file);
+        // Object Lock or the rights of the key may forbid the removal of a version.
+        if copy.is_some_and(|version| self.delete(file, Some(&version)).is_ok()) {
+            return Ok(());
+        }
+        self.delete(file, None)
     }
 
     fn create_folder(&self, _: &str) -> io::Result<()> {
@@ -230,6 +329,29 @@ impl Store for S3 {
     fn sync(&self, _: &str) -> io::Result<()> {
         Ok(())
     }
+}
+
+fn amazon(region: &str) -> String {
+    format!("https://s3.{region}.amazonaws.com")
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// The region of the bucket, as a refusal names it. It may become a part of a host name, so it must be one word.
+fn named_region(answer: &Response) -> Option<&str> {
+    let region = header(answer.headers(), "x-amz-bucket-region")?;
+    let is_word = (1..=REGION_BYTES_MAX).contains(&region.len())
+        && region.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    (is_word && matches!(answer.status().as_u16(), 301 | 307 | 400)).then_some(region)
+}
+
+/// The parser demands Amazon's XML namespace. Google has another one, and some servers have none.
+fn parse_listing(text: &str) -> Option<ListObjectsV2Response> {
+    let (_, content) = text.split_once("<ListBucketResult")?.1.split_once('>')?;
+    ListObjectsV2::parse_response(&format!(r#"<ListBucketResult xmlns="{NAMESPACE}">{content}"#))
+        .ok()
 }
 
 fn client(endpoint: &Url) -> Result<Client, Box<dyn Error>> {
@@ -264,6 +386,10 @@ async fn body(mut answer: Response, bytes_max: usize) -> io::Result<Vec<u8>> {
 /// The answer to a copy can have an error behind the status 200.
 async fn xml(answer: Response) -> io::Result<String> {
     let status = answer.status();
+    if let Some(region) = named_region(&answer).filter(|_| status.is_redirection()) {
+        let why = format!("the bucket is in the region {region}. Use the address of that region");
+        return Err(io::Error::other(why));
+    }
     let text = String::from_utf8_lossy(&body(answer, XML_BYTES_MAX).await?).into_owned();
     match status.is_success() && !text.contains("<Error>") {
         true => Ok(text),
@@ -279,7 +405,10 @@ fn refusal(status: u16, code: &str, message: &str) -> io::Error {
     let advice = match (status, code) {
         (_, "NoSuchKey") => return ErrorKind::NotFound.into(),
         _ if is_full || status == 507 => return ErrorKind::StorageFull.into(),
-        (200 | 408 | 429 | 500 | 502.., _) | (_, "RequestTimeout") => return transient(&said),
+        (200 | 408 | 429 | 500 | 502.., _) | (_, "RequestTimeout" | "BadDigest") => {
+            return transient(&said);
+        }
+        (501, _) => return io::Error::new(ErrorKind::Unsupported, said),
         (_, "NoSuchBucket") => "Create the bucket first".to_owned(),
         (401 | 403, _) => {
             format!("Check {KEY_ID}, {SECRET}, the rights of that key, and the clock")
@@ -321,6 +450,18 @@ fn not_s3() -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_region_changes_only_the_address_of_amazon() {
+        let variable = |name: &str| [KEY_ID, SECRET].contains(&name).then(|| "key".to_owned());
+        for (address, moved) in [
+            ("//store/a", "https://s3.eu-central-1.amazonaws.com/store/"),
+            ("https://host.invalid/store/a", "https://host.invalid/store/"),
+        ] {
+            let bucket = S3::new(address, &variable).unwrap().in_region("eu-central-1").unwrap();
+            assert_eq!((bucket.base_url().as_str(), bucket.region()), (moved, "eu-central-1"));
+        }
+    }
 
     #[test]
     fn only_a_missing_key_counts_as_a_missing_file() {

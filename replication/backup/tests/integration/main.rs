@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod bucket;
+mod s3;
+
 use std::fs;
 use std::ops::Range;
 use std::path::Path;

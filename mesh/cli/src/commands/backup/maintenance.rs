@@ -149,7 +149,13 @@ async fn mesh_to_prune(context: &Context, backups: &[Backup]) -> Outcome<Option<
 
 pub(super) fn removed(pruned: &Pruned) -> String {
     let freed = HumanBytes(pruned.removed_bytes.saturating_sub(pruned.written_bytes));
-    format!("Removed {}, and freed {freed}.", counted(pruned.removed.len(), "backup"))
+    let backups = counted(pruned.removed.len(), "backup");
+    if pruned.keeps_versions {
+        return format!(
+            "Removed {backups}. The bucket keeps old versions, so only a lifecycle rule frees their {freed}."
+        );
+    }
+    format!("Removed {backups}, and freed {freed}.")
 }
 
 fn check(context: &Context, repository: &Repository) -> Outcome {
