@@ -64,6 +64,19 @@ impl Repository {
     /// Verifies every file, and marks damaged packs so that no new backup uses them. `progress` gets the bytes read and
     /// the total.
     pub fn check(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Checked> {
+        let checked = self.without_cache().check_all(progress)?;
+        self.forget_after(&checked.faults);
+        Ok(checked)
+    }
+
+    /// The cache must not hide these faults from the next backup.
+    fn forget_after(&self, faults: &[Fault]) {
+        if !faults.is_empty() {
+            self.target().cache.clear();
+        }
+    }
+
+    fn check_all(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Checked> {
         let _marker = self.hold();
         let (listing, inventory) = (self.list()?, Inventory::read(self)?);
         let mut faults = listing.faults;
@@ -133,7 +146,11 @@ impl Repository {
     /// Like `check`, for the packs of one pack set only.
     pub fn check_pack_set(&self, name: &str) -> Result<Vec<Fault>> {
         let (folder, backups) = (self.key().pack_set_folder(name), self.list()?.backups);
-        self.check_folder(&folder, &backups, &Inventory::read(self)?, &mut |_| {})
+        let inventory = Inventory::read(self)?;
+        let faults =
+            self.without_cache().check_folder(&folder, &backups, &inventory, &mut |_| {})?;
+        self.forget_after(&faults);
+        Ok(faults)
     }
 
     /// The name of [`Self::check_pack_set`] in earlier releases.
@@ -150,6 +167,10 @@ impl Repository {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Vec<Fault>> {
         let mut pack_set = PackSet::load(self, folder, |_| true)?;
+        if !self.target().is_folder() {
+            // Another computer may have these indexes in its cache. After an error, the fault is still reported.
+            pack_set.unreadable.iter_mut().for_each(|pack| drop(pack.retire(self)));
+        }
         let mut order: Vec<u32> = (0..).take(pack_set.entries.len()).collect();
         order.sort_unstable_by_key(|at| {
             let entry = &pack_set.entries[*at as usize];

@@ -1,7 +1,6 @@
 //! Entries for the fuzz targets. They may change in any release.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use crate::key::MasterKey;
 use crate::{Repository, Target};
@@ -10,7 +9,7 @@ use crate::{Repository, Target};
 pub fn repository(folder: &Path, pack_set: &str) -> (Repository, String) {
     let key = MasterKey::random();
     let pack_set = key.pack_set_folder(pack_set);
-    (Repository(Arc::new((Target::folder(folder), key))), pack_set)
+    (Repository::new(Target::folder(folder), key, false), pack_set)
 }
 
 /// The name of a blob.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::key::random_name;
 use crate::marker::Marker;
 use crate::pack::Pack;
+use crate::store::{READS_AT_ONCE, in_parallel};
 use crate::{Backup, Error, Repository, Result};
 
 pub(crate) const INVENTORY: &str = "inventory";
@@ -32,9 +33,10 @@ pub(crate) struct Inventory {
 impl Inventory {
     pub(crate) fn read(repository: &Repository) -> Result<Self> {
         let mut all = Self::default();
-        for name in repository.target().own_names(INVENTORY)? {
+        let files = repository.target().own_entries(INVENTORY)?;
+        for (name, read) in repository.read_documents::<Self>(INVENTORY, &files) {
             let file = format!("{INVENTORY}/{name}");
-            match repository.read_document::<Self>(&file) {
+            match read {
                 Ok(one) => {
                     all.backups.extend(one.backups);
                     all.packs.extend(one.packs);
@@ -57,8 +59,10 @@ impl Inventory {
 
     /// Adds the packs that exist, and replaces the files that were read. Returns the size of the new file.
     pub(crate) fn write(&mut self, repository: &Repository, marker: &Marker) -> Result<u64> {
-        for pack_set in repository.pack_set_folders()? {
-            self.packs.extend(Pack::list(repository, &pack_set)?.into_iter().map(|it| it.name));
+        for pack_sets in repository.pack_set_folders()?.chunks(READS_AT_ONCE) {
+            for packs in in_parallel(pack_sets, |pack_set| Pack::list(repository, pack_set)) {
+                self.packs.extend(packs?.into_iter().map(|it| it.name));
+            }
         }
         let file = format!("{INVENTORY}/{}", random_name());
         let bytes = repository.write_document(marker, &file, self)?;

@@ -176,6 +176,14 @@ impl KeyFiles {
         Err(failure)
     }
 
+    pub(crate) fn has_key(&self) -> bool {
+        !self.intact.is_empty()
+    }
+
+    pub(crate) fn needs_repair(&self) -> bool {
+        !self.damaged.is_empty() || !self.missing.is_empty()
+    }
+
     /// Writes each damaged or missing file again from its second copy.
     pub(crate) fn repair(&self, target: &Target) -> Result<()> {
         for name in self.damaged.iter().chain(&self.missing) {

@@ -15,6 +15,7 @@
 //! | retired | a pack that can be read, but whose blobs no new backup reuses |
 //! | marker | the file that says that a process uses the repository |
 
+mod cache;
 mod check;
 mod error;
 #[doc(hidden)]
@@ -26,6 +27,7 @@ mod list;
 mod marker;
 mod pack;
 mod pack_set;
+mod prefetch;
 mod prune;
 mod record;
 mod repository;

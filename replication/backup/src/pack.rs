@@ -10,6 +10,7 @@ use std::fmt;
 use std::thread::{self, JoinHandle};
 use std::time::SystemTime;
 
+use crate::cache::stamp;
 use crate::error::if_intact;
 use crate::key::{BlobId, FileKey, is_name, random_name};
 use crate::marker::Marker;
@@ -42,6 +43,12 @@ pub(crate) struct Row {
     pub(crate) id: BlobId,
     pub(crate) offset: u32,
     pub(crate) length: u32,
+}
+
+impl Row {
+    pub(crate) fn end(&self) -> usize {
+        self.offset.saturating_add(self.length) as usize
+    }
 }
 
 /// A pack in a pack set.
@@ -139,6 +146,17 @@ impl Pack {
         Ok(())
     }
 
+    /// Its index, from the cache if possible.
+    pub(crate) fn index(&self, repository: &Repository) -> Result<Vec<Row>> {
+        let (mut reader, key) = (self.open(repository), repository.key().of_file(&self.name));
+        let rows = repository.target().cache.read_through(
+            (&self.file(), &stamp(self.bytes, self.modified)),
+            || reader.sealed_index(),
+            |sealed| open_index(&key, sealed),
+        );
+        rows?.ok_or_else(|| reader.damaged())
+    }
+
     pub(crate) fn open(&self, repository: &Repository) -> PackReader {
         let (target, key) = (repository.target().clone(), repository.key().of_file(&self.name));
         PackReader {
@@ -172,7 +190,14 @@ impl PackReader {
         pack.index()?.into_iter().try_for_each(|row| pack.blob(repository, row).map(drop))
     }
 
+    /// The index as the target has it now.
     pub(crate) fn index(&mut self) -> Result<Vec<Row>> {
+        let sealed = self.sealed_index()?;
+        open_index(&self.key, sealed).ok_or_else(|| self.damaged())
+    }
+
+    /// The offset of the index, which is its nonce, and then the encrypted index.
+    fn sealed_index(&mut self) -> Result<Vec<u8>> {
         let size = match self.bytes {
             Some(size) => size,
             None => self.fill(0, FILE_BYTES_MAX).map(|()| self.buffer.1.len() as u64)?,
@@ -186,15 +211,7 @@ impl PackReader {
         let is_within_limits = length as usize <= PACK_BLOBS_MAX * ROW_BYTES + OVERHEAD_BYTES;
         let start =
             end.checked_sub(length).filter(|_| is_within_limits).ok_or_else(|| self.damaged())?;
-        let mut sealed = self.read_at(start, length)?;
-        let index = self.key.open(start, INDEX, &mut sealed).ok_or_else(|| self.damaged())?;
-        let mut next = 0u32;
-        let rows = index.as_chunks::<ROW_BYTES>().0.iter().map(|[id @ .., a, b, c, d]| {
-            let (offset, length) = (next, u32::from_le_bytes([*a, *b, *c, *d]));
-            next = next.saturating_add(length);
-            Row { id: *id, offset, length }
-        });
-        Ok(rows.collect())
+        Ok([&start.to_le_bytes()[..], &self.read_at(start, length)?].concat())
     }
 
     /// The content of a blob, verified by its authentication tag and by its id.
@@ -202,13 +219,28 @@ impl PackReader {
         if row.length as usize > BLOB_BYTES_MAX + OVERHEAD_BYTES {
             return Err(self.damaged());
         }
-        let mut sealed = self.read_at(row.offset, row.length)?;
+        let sealed = self.read_at(row.offset, row.length)?;
+        self.unseal(repository, row, sealed).ok_or_else(|| self.damaged())
+    }
+
+    /// As [`Self::blob`], for bytes that have been read.
+    pub(crate) fn unseal(
+        &self,
+        repository: &Repository,
+        row: Row,
+        mut sealed: Vec<u8>,
+    ) -> Option<Vec<u8>> {
         let content = match self.key.open(row.offset, &row.id, &mut sealed) {
             Some([0, plain @ ..]) => Some(plain.to_vec()),
             Some([1, packed @ ..]) => decompress(packed, BLOB_BYTES_MAX),
             _ => None,
         };
-        content.filter(|it| repository.blob_id_of(it) == row.id).ok_or_else(|| self.damaged())
+        content.filter(|it| repository.blob_id_of(it) == row.id)
+    }
+
+    /// Reads at most `length` bytes with one request.
+    pub(crate) fn span(mut self, offset: usize, length: usize) -> Result<Vec<u8>> {
+        self.fill(offset, length).map(|()| self.buffer.1)
     }
 
     fn read_at(&mut self, offset: u32, length: u32) -> Result<Vec<u8>> {
@@ -326,6 +358,19 @@ impl fmt::Debug for PackWriter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PackWriter").field("shelf", &self.pack_set).finish_non_exhaustive()
     }
+}
+
+/// Decodes the result of [`PackReader::sealed_index`].
+fn open_index(key: &FileKey, mut bytes: Vec<u8>) -> Option<Vec<Row>> {
+    let (start, sealed) = bytes.split_first_chunk_mut()?;
+    let index = key.open(u32::from_le_bytes(*start), INDEX, sealed)?;
+    let mut next = 0u32;
+    let rows = index.as_chunks::<ROW_BYTES>().0.iter().map(|[id @ .., a, b, c, d]| {
+        let (offset, length) = (next, u32::from_le_bytes([*a, *b, *c, *d]));
+        next = next.saturating_add(length);
+        Row { id: *id, offset, length }
+    });
+    Some(rows.collect())
 }
 
 /// The name of a pack without its folder.

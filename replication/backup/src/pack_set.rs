@@ -5,9 +5,13 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use data_encoding::HEXLOWER;
+
 use crate::error::if_intact;
 use crate::key::BlobId;
 use crate::pack::{DATA, Pack, PackReader, Row, base_name};
+use crate::prefetch::Prefetch;
+use crate::store::{READS_AT_ONCE, in_parallel};
 use crate::{Error, Item, Repository, Result, list};
 
 /// The maximum number of blobs that a backup leaves in one pack set: 512 GiB in chunks of 16 KiB. Older releases
@@ -15,8 +19,8 @@ use crate::{Error, Item, Repository, Result, list};
 pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 25;
 /// How many packs keep their last read. The chunks of a state that has changed often are spread over many packs.
 const OPEN_PACKS_MAX: usize = 16;
-/// Each index on another computer costs a round trip.
-const INDEXES_AT_ONCE: usize = 16;
+/// The blobs of this many pages are announced together: about 256 MiB.
+const PAGES_AT_ONCE: usize = 64;
 
 /// The blobs of one pack set.
 #[derive(Debug)]
@@ -29,9 +33,11 @@ pub struct PackSet {
     /// Sorted by blob id. If a blob has several copies, [`Self::load`] puts those in retired packs last.
     pub(crate) entries: Vec<Entry>,
     open: Vec<(u32, PackReader)>,
-    list_health: BTreeMap<BlobId, Health>,
+    /// One blob can be a list and a page, so the depth is a part of the key.
+    list_health: BTreeMap<(BlobId, u8), Health>,
     unread: Unread,
     expected_bytes: usize,
+    prefetch: Prefetch,
 }
 
 /// The packs whose indexes are read only if a blob is not found.
@@ -137,13 +143,15 @@ impl PackSet {
             list_health: BTreeMap::new(),
             unread: Unread::default(),
             expected_bytes: usize::MAX,
+            prefetch: Prefetch::default(),
         }
     }
 
     /// Reads the indexes of these packs. The caller sorts the entries.
     fn add(&mut self, listed: &[Pack]) -> Result<()> {
         let Self { repository, packs, unreadable, entries, .. } = self;
-        let indexes = listed.chunks(INDEXES_AT_ONCE).flat_map(|it| read_indexes(repository, it));
+        let read = |pack: &Pack| pack.index(repository);
+        let indexes = listed.chunks(READS_AT_ONCE).flat_map(|packs| in_parallel(packs, read));
         for (found, index) in listed.iter().cloned().zip(indexes) {
             let rows = match index {
                 Err(Error::Missing(_)) => continue,
@@ -178,6 +186,20 @@ impl PackSet {
         self.expected_bytes = bytes.try_into().unwrap_or(usize::MAX);
     }
 
+    /// Says that the chunks with these BLAKE3 hashes are read next, in this order. A server then gets far fewer requests.
+    /// The caller may skip chunks, or read others. The announcement ends with the next one, or when an item is read.
+    pub fn announce(&mut self, hashes: impl Iterator<Item = [u8; 32]>) {
+        let repository = self.repository.clone();
+        self.announce_blobs(hashes.map(|hash| repository.key().blob_id(&hash)));
+    }
+
+    fn announce_blobs(&mut self, ids: impl Iterator<Item = BlobId>) {
+        // On a disk, a read is cheap, and the gaps between blobs are not.
+        if !self.repository.target().is_folder() {
+            self.prefetch = Prefetch::new(ids.collect());
+        }
+    }
+
     /// The chunk whose content has this BLAKE3 hash.
     pub fn chunk(&mut self, hash: &[u8; 32]) -> Result<Vec<u8>> {
         self.read(self.repository.key().blob_id(hash))
@@ -198,8 +220,8 @@ impl PackSet {
     /// Reads and verifies every blob of an item. `progress` gets the size of each.
     pub fn verify(&mut self, item: &Item, progress: &mut dyn FnMut(u64)) -> Result<()> {
         for list in item.lists() {
-            for page in list::names(&self.read(list)?) {
-                for id in list::names(&self.read(page)?) {
+            for pages in self.read_list(list)?.chunks(PAGES_AT_ONCE) {
+                for id in self.announce_pages(pages)? {
                     progress(self.read(id)?.len() as u64);
                 }
             }
@@ -207,10 +229,51 @@ impl PackSet {
         Ok(())
     }
 
+    /// Reads pages, and announces and returns the blobs that they name.
+    fn announce_pages(&mut self, pages: &[BlobId]) -> Result<Vec<BlobId>> {
+        self.announce_lists(pages.iter().copied());
+        let mut ids = Vec::new();
+        for page in pages {
+            ids.extend(self.read_list(*page)?);
+        }
+        self.announce_blobs(ids.iter().copied());
+        Ok(ids)
+    }
+
+    /// Announces the lists or pages that the cache lacks.
+    fn announce_lists(&mut self, ids: impl Iterator<Item = BlobId>) {
+        let cache = &self.repository.target().cache;
+        let is_cached =
+            |id| self.place_in_cache(id).is_some_and(|(file, piece)| cache.has((&file, &piece)));
+        let lacking = Vec::from_iter(ids.filter(|id| !is_cached(*id)));
+        self.announce_blobs(lacking.into_iter());
+    }
+
+    /// The names in a list or a page. They are keyed hashes, so the cache may have them in plain form.
+    fn read_list(&mut self, id: BlobId) -> Result<Vec<BlobId>> {
+        let Some((file, piece)) = self.place_in_cache(id) else {
+            return Ok(list::names(&self.read(id)?));
+        };
+        let repository = self.repository.clone();
+        let verify =
+            |blob: Vec<u8>| (repository.blob_id_of(&blob) == id).then(|| list::names(&blob));
+        let names =
+            repository.target().cache.read_through((&file, &piece), || self.read(id), verify);
+        names?.ok_or_else(|| Error::Damaged(repository.path().join(file)))
+    }
+
+    /// A blob is cached as a piece of its pack, so it is forgotten with that pack.
+    fn place_in_cache(&self, id: BlobId) -> Option<(String, String)> {
+        Some((self.packs[self.reusable(id)? as usize].file(), HEXLOWER.encode(&id)))
+    }
+
     /// Reads the first copy of a blob that is intact.
     pub(crate) fn read(&mut self, id: BlobId) -> Result<Vec<u8>> {
         let mut failure = Error::Missing(self.path());
         loop {
+            if let Some(content) = self.read_announced(id)? {
+                return Ok(content);
+            }
             for at in self.copies(id) {
                 match self.read_entry(at) {
                     Err(error @ (Error::Damaged(_) | Error::Missing(_))) => failure = error,
@@ -226,6 +289,17 @@ impl PackSet {
             self.entries.sort_by_key(Entry::order);
             added.inspect_err(|_| self.unread.packs.extend(batch))?;
         }
+    }
+
+    fn read_announced(&mut self, id: BlobId) -> Result<Option<Vec<u8>>> {
+        let mut prefetch = std::mem::take(&mut self.prefetch);
+        let locate = |id| {
+            let entry = self.entries[self.copies(id)].iter().find(|it| !it.is_damaged)?;
+            Some((entry.pack, entry.row))
+        };
+        let read = prefetch.read((&self.repository, &self.packs), id, locate);
+        self.prefetch = prefetch;
+        read
     }
 
     /// Retires the pack if it is damaged.
@@ -288,18 +362,19 @@ impl PackSet {
             let exists = self.reusable(id).is_some() || if_intact(self.read(id))?.is_some();
             return Ok(if exists { Health::Complete } else { Health::Incomplete });
         }
-        // One blob can be a list and a page, so the depth is a part of the key.
-        let mut key = id;
-        key[0] ^= depth;
-        if let Some(health) = self.list_health.get(&key) {
+        if let Some(health) = self.list_health.get(&(id, depth)) {
             return Ok(*health);
         }
-        let Some(blob) = if_intact(self.read(id))? else { return Ok(Health::Unknown) };
+        let Some(names) = if_intact(self.read_list(id))? else { return Ok(Health::Unknown) };
+        if depth == 2 {
+            let is_new = |page: &BlobId| !self.list_health.contains_key(&(*page, 1));
+            self.announce_lists(Vec::from_iter(names.iter().copied().filter(is_new)).into_iter());
+        }
         let mut health = Health::Complete;
-        for name in list::names(&blob) {
+        for name in names {
             health = health.max(self.mark_list(name, depth - 1)?);
         }
-        self.list_health.insert(key, health);
+        self.list_health.insert((id, depth), health);
         Ok(health)
     }
 
@@ -313,18 +388,10 @@ impl PackSet {
     }
 }
 
-fn read_indexes(repository: &Repository, packs: &[Pack]) -> Vec<Result<Vec<Row>>> {
-    std::thread::scope(|scope| {
-        let threads =
-            Vec::from_iter(packs.iter().map(|it| scope.spawn(|| it.open(repository).index())));
-        threads.into_iter().map(|it| it.join().expect("a read does not panic")).collect()
-    })
-}
-
 impl<S: std::borrow::BorrowMut<PackSet>> Content<S> {
     /// Begins to read an item of this pack set.
     pub fn new(mut pack_set: S, item: &Item) -> Result<Self> {
-        let pages = list::names(&pack_set.borrow_mut().read(item.content)?).into_iter();
+        let pages = pack_set.borrow_mut().read_list(item.content)?.into_iter();
         Ok(Self { pack_set, pages, pieces: Vec::new().into_iter(), piece: io::Cursor::default() })
     }
 
@@ -333,8 +400,11 @@ impl<S: std::borrow::BorrowMut<PackSet>> Content<S> {
             if let Some(id) = self.pieces.next() {
                 return self.pack_set.borrow_mut().read(id).map(Some);
             }
-            let Some(page) = self.pages.next() else { return Ok(None) };
-            self.pieces = list::names(&self.pack_set.borrow_mut().read(page)?).into_iter();
+            let pages = Vec::from_iter(self.pages.by_ref().take(PAGES_AT_ONCE));
+            if pages.is_empty() {
+                return Ok(None);
+            }
+            self.pieces = self.pack_set.borrow_mut().announce_pages(&pages)?.into_iter();
         }
     }
 }

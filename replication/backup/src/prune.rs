@@ -242,14 +242,14 @@ impl Prune<'_> {
         let (mut to_remove, mut pending_bytes) = (Vec::new(), 0);
         for (index, at) in sparse.iter().enumerate() {
             let mut is_saved = true;
-            for row in pack_set.packs[*at].open(self.repository).index()? {
+            for row in pack_set.packs[*at].index(self.repository)? {
                 let copies = pack_set.copies(row.id);
                 if !pack_set.entries[copies.clone()].iter().any(|it| it.is_needed)
                     || copied.contains(&row.id)
                 {
                     continue;
                 }
-                if let Some(pack) = intact_copy(pack_set, row.id, sparse)? {
+                if let Some(pack) = intact_copy(pack_set, row.id, sparse, &relied_on)? {
                     relied_on.insert(pack);
                 } else if let Some(content) = if_intact(pack_set.read(row.id))? {
                     if pending_bytes == 0 {
@@ -337,11 +337,13 @@ fn classify_packs(pack_set: &PackSet) -> (Vec<usize>, BTreeSet<usize>) {
     (unused, used.into_iter().filter(is_sparse).collect())
 }
 
-/// The pack that stays and has a verified copy of this blob.
+/// The pack that stays and has a verified copy of this blob. The cache may hide that its index is damaged, so the index
+/// is read again unless the pack is among the `verified` ones.
 fn intact_copy(
     pack_set: &mut PackSet,
     id: BlobId,
     to_remove: &BTreeSet<usize>,
+    verified: &BTreeSet<String>,
 ) -> Result<Option<String>> {
     for at in pack_set.copies(id) {
         let pack = pack_set.entries[at].pack as usize;
@@ -349,7 +351,12 @@ fn intact_copy(
             && !pack_set.packs[pack].is_retired
             && if_intact(pack_set.read_entry(at))?.is_some()
         {
-            return Ok(Some(pack_set.packs[pack].name.clone()));
+            let pack = &pack_set.packs[pack];
+            if verified.contains(&pack.name)
+                || if_intact(pack.open(&pack_set.repository).index())?.is_some()
+            {
+                return Ok(Some(pack.name.clone()));
+            }
         }
     }
     Ok(None)

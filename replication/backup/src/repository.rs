@@ -7,17 +7,21 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cache::{Cache, stamp};
 use crate::check::{Affected, Fault, FaultKind};
 use crate::inventory::Inventory;
 use crate::key::{BlobId, KEYS, KeyFiles, MasterKey, random_name};
 use crate::marker::Marker;
 use crate::pack::{DATA, decompress};
 use crate::record::short;
+use crate::store::{Entry, READS_AT_ONCE, in_parallel};
 use crate::{Backup, Error, Result, Target};
 
 pub(crate) const BACKUPS: &str = "backups";
 /// The longest JSON in the file of a backup or an inventory.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+/// Only files below this size are read at once.
+const SMALL_DOCUMENT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX / READS_AT_ONCE;
 /// The entries that operating systems, Synology and QNAP create on an empty disk or share.
 const FILE_SYSTEM_ENTRIES: [&str; 10] = [
     "lost+found",
@@ -34,7 +38,12 @@ const FILE_SYSTEM_ENTRIES: [&str; 10] = [
 
 /// A folder with backups, and its key. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Repository(pub(crate) Arc<(Target, MasterKey)>);
+pub struct Repository {
+    target: Target,
+    key: Arc<MasterKey>,
+    /// Whether a key file was damaged or missing when the repository was opened.
+    pub(crate) keys_need_repair: bool,
+}
 
 /// The backups of a repository.
 #[derive(Debug, Default)]
@@ -100,20 +109,26 @@ impl Target {
             };
         }
         self.sync("")?;
-        Ok(Repository(Arc::new((self.clone(), key))))
+        Ok(Repository::new(self.clone(), key, false))
     }
 
     /// Opens a repository, and writes nothing. The key derivation briefly needs 64 MiB of memory.
     pub fn open(&self, passphrase: &str) -> Result<Repository> {
-        if !self.has_repository()? {
+        let files = KeyFiles::read(self);
+        if !files.as_ref().is_ok_and(KeyFiles::has_key) && !self.has_repository()? {
             return Err(Error::NoRepository(self.path().into()));
         }
-        let key = KeyFiles::read(self)?.unlock(&self.path().join(KEYS), passphrase)?;
-        Ok(Repository(Arc::new((self.clone(), key))))
+        let files = files?;
+        let key = files.unlock(&self.path().join(KEYS), passphrase)?;
+        Ok(Repository::new(self.clone(), key, files.needs_repair()))
     }
 }
 
 impl Repository {
+    pub(crate) fn new(target: Target, key: MasterKey, keys_need_repair: bool) -> Self {
+        Self { target, key: Arc::new(key), keys_need_repair }
+    }
+
     /// Whether a repository has been created in this folder.
     pub fn exists(path: &Path) -> bool {
         path.join(KEYS).is_dir() || (path.join(BACKUPS).is_dir() && path.join(DATA).is_dir())
@@ -149,12 +164,24 @@ impl Repository {
     }
 
     pub(crate) fn target(&self) -> &Target {
-        &self.0.0
+        &self.target
+    }
+
+    /// The same repository, with all reads from the server.
+    pub(crate) fn without_cache(&self) -> Self {
+        let mut repository = self.clone();
+        repository.target.cache = Cache::default();
+        repository
     }
 
     /// Reads the files of all backups.
     pub fn list(&self) -> Result<Listing> {
-        let mut known = Inventory::read(self)?.backups;
+        self.list_with(&Inventory::read(self)?)
+    }
+
+    /// As [`Self::list`], with an inventory that has just been read.
+    pub(crate) fn list_with(&self, inventory: &Inventory) -> Result<Listing> {
+        let mut known = inventory.backups.clone();
         let mut listing = Listing::default();
         let mut fault = |id: &str, kind, services: Option<Vec<String>>| {
             let affected =
@@ -165,9 +192,10 @@ impl Repository {
                 affected: vec![affected],
             });
         };
-        for id in self.backup_ids()? {
+        let files = self.target().own_entries(BACKUPS)?;
+        for (id, read) in self.read_documents::<Backup>(BACKUPS, &files) {
             let services = known.remove(&id);
-            match self.read_document::<Backup>(&format!("{BACKUPS}/{id}")) {
+            match read {
                 Ok(backup) => listing.backups.push(Backup { id, ..backup }),
                 Err(Error::Damaged(_)) => fault(&id, FaultKind::Damaged, services),
                 // A prune has just removed this backup.
@@ -194,7 +222,7 @@ impl Repository {
     }
 
     pub(crate) fn key(&self) -> &MasterKey {
-        &self.0.1
+        &self.key
     }
 
     pub(crate) fn blob_id_of(&self, content: &[u8]) -> BlobId {
@@ -228,8 +256,25 @@ impl Repository {
         self.target().write(&marker.draft(), file, bytes).map(|()| size)
     }
 
-    pub(crate) fn read_document<T: DeserializeOwned>(&self, file: &str) -> Result<T> {
-        self.read_document_at(file, (self.target(), file))
+    /// The name and the content of each listed file of a folder.
+    pub(crate) fn read_documents<T: DeserializeOwned + Send>(
+        &self,
+        folder: &str,
+        files: &[Entry],
+    ) -> impl Iterator<Item = (String, Result<T>)> {
+        let is_small = |it: &Entry| it.bytes.is_some_and(|it| it < SMALL_DOCUMENT_BYTES_MAX as u64);
+        let at_once = if files.iter().all(is_small) { READS_AT_ONCE } else { 1 };
+        let read = move |entry: &Entry| {
+            let file = format!("{folder}/{}", entry.name);
+            let read = self.target().cache.read_through(
+                (&file, &stamp(entry.bytes, entry.modified)),
+                || self.target().read(&file, 0, DOCUMENT_BYTES_MAX / at_once),
+                |bytes| self.open_document(&file, bytes),
+            );
+            let damaged = || Error::Damaged(self.path().join(&file));
+            (entry.name.clone(), read.and_then(|it| it.ok_or_else(damaged)))
+        };
+        files.chunks(at_once).flat_map(move |files| in_parallel(files, read))
     }
 
     /// Reads `name` in `target` as the document whose path in the repository is `file`.
@@ -239,10 +284,12 @@ impl Repository {
         (target, name): (&Target, &str),
     ) -> Result<T> {
         // A longer file fails its integrity check.
-        let mut bytes = target.read(name, 0, DOCUMENT_BYTES_MAX)?;
-        let packed = self.key().of_file(file).open(0, &[], &mut bytes);
-        let json = packed.and_then(|it| decompress(it, DOCUMENT_BYTES_MAX));
-        json.and_then(|it| serde_json::from_slice(&it).ok())
-            .ok_or_else(|| Error::Damaged(target.path().join(name)))
+        let bytes = target.read(name, 0, DOCUMENT_BYTES_MAX)?;
+        self.open_document(file, bytes).ok_or_else(|| Error::Damaged(target.path().join(name)))
+    }
+
+    fn open_document<T: DeserializeOwned>(&self, file: &str, mut bytes: Vec<u8>) -> Option<T> {
+        let packed = self.key().of_file(file).open(0, &[], &mut bytes)?;
+        serde_json::from_slice(&decompress(packed, DOCUMENT_BYTES_MAX)?).ok()
     }
 }

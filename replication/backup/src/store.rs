@@ -9,7 +9,7 @@ mod sftp;
 
 use std::sync::Arc;
 use std::time::SystemTime;
-use std::{fmt, io};
+use std::{fmt, io, thread};
 
 use bytes::Bytes;
 
@@ -19,6 +19,8 @@ pub(crate) use self::sftp::Sftp;
 
 /// The maximum number of files in one folder.
 const NAMES_MAX: usize = 1 << 18;
+/// Each read from another computer costs a round trip, so this many are sent together.
+pub(crate) const READS_AT_ONCE: usize = 16;
 
 /// A place for files. All methods block. `NotFound` must never stand for a fault of the link: a prune relies on it.
 pub(crate) trait Store: Send + Sync + fmt::Debug {
@@ -60,6 +62,14 @@ pub(crate) struct Entry {
     /// Unknown if another process renames it during the listing.
     pub(crate) bytes: Option<u64>,
     pub(crate) modified: Option<SystemTime>,
+}
+
+/// Runs `read` for each item, in a thread of its own.
+pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], read: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    thread::scope(|scope| {
+        let threads = Vec::from_iter(items.iter().map(|item| scope.spawn(|| read(item))));
+        threads.into_iter().map(|it| it.join().expect("a read does not panic")).collect()
+    })
 }
 
 fn push(entries: &mut Vec<Entry>, entry: Entry) -> io::Result<()> {

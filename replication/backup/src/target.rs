@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::cache::Cache;
 use crate::key::is_name;
 use crate::store::{self, Entry, Folder, S3, S3_VARIABLES, Sftp};
 use crate::{Error, Repository, Result};
@@ -16,6 +17,7 @@ const FOREIGN_KINDS: [&str; 10] =
 #[derive(Clone, Debug)]
 pub struct Target {
     pub(crate) store: store::Shared,
+    pub(crate) cache: Cache,
     path: PathBuf,
     kind: Kind,
 }
@@ -55,20 +57,34 @@ impl Target {
         let path = text.trim_end_matches('/').into();
         if first == "s3" {
             let store = Arc::new(S3::new(rest, variable).map_err(wrong)?);
-            return Ok(Self { store, path, kind: Kind::S3 });
+            return Ok(Self::new(store, path, Kind::S3));
         }
         let (host, folder) = sftp_address(&first, rest, &text).ok_or_else(|| {
             wrong(format!(
                 "a target is a folder, USER@HOST:FOLDER, s3://BUCKET/FOLDER or s3:https://HOST/BUCKET/FOLDER. For a folder of that name, write ./{text}"
             ))
         })?;
-        Ok(Self { store: Arc::new(Sftp::new(host, folder)), path, kind: Kind::Sftp })
+        Ok(Self::new(Arc::new(Sftp::new(host, folder)), path, Kind::Sftp))
     }
 
     pub(crate) fn folder(path: &Path) -> Self {
         let path =
             PathBuf::from_iter(std::path::absolute(path).as_deref().unwrap_or(path).components());
-        Self { store: Arc::new(Folder(path.clone())), path, kind: Kind::Folder }
+        Self::new(Arc::new(Folder(path.clone())), path, Kind::Folder)
+    }
+
+    fn new(store: store::Shared, path: PathBuf, kind: Kind) -> Self {
+        Self { store, cache: Cache::default(), path, kind }
+    }
+
+    /// Keeps the indexes of a server in `folder`, so that later commands need not read them again. Several targets can
+    /// share that folder, and it may be removed at any time. It is used only if its parent belongs to this user.
+    #[must_use]
+    pub fn with_cache(self, folder: &Path) -> Self {
+        if self.is_folder() {
+            return self;
+        }
+        Self { cache: Cache::new(folder, &self.path), ..self }
     }
 
     /// Gives `warn` a message when a server first fails for so long that a user would wonder. The request is still repeated.
@@ -104,6 +120,7 @@ impl Target {
         all.retain(|it| !it.name.starts_with('.') && !it.name.contains('/'));
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all.dedup_by(|a, b| a.name == b.name);
+        self.cache.retain(folder, &all);
         Ok(all)
     }
 
@@ -111,9 +128,13 @@ impl Target {
         Ok(self.entries(folder)?.into_iter().map(|it| it.name).collect())
     }
 
-    /// The names that have the form which this crate gives its files.
+    /// The entries whose names have the form which this crate gives its files.
+    pub(crate) fn own_entries(&self, folder: &str) -> Result<Vec<Entry>> {
+        Ok(self.entries(folder)?.into_iter().filter(|it| is_name(&it.name)).collect())
+    }
+
     pub(crate) fn own_names(&self, folder: &str) -> Result<Vec<String>> {
-        Ok(self.names(folder)?.into_iter().filter(|name| is_name(name)).collect())
+        Ok(self.own_entries(folder)?.into_iter().map(|it| it.name).collect())
     }
 
     /// Reads at most `length` bytes.

@@ -55,12 +55,14 @@ impl Repository {
         let marker = Marker::set(self)?;
         marker.is_only_user()?;
         self.target().ensure_reserve(&marker)?;
-        KeyFiles::read(self.target())?.repair(self.target())?;
+        if self.keys_need_repair {
+            KeyFiles::read(self.target())?.repair(self.target())?;
+        }
         let mut inventory = Inventory::read(self)?;
         if inventory.files.is_empty() {
             inventory.write(self, &marker)?;
         }
-        Ok(Draft { repository: self.clone(), earlier: self.list()?, marker })
+        Ok(Draft { repository: self.clone(), earlier: self.list_with(&inventory)?, marker })
     }
 }
 
@@ -92,9 +94,10 @@ impl Draft {
     /// Gives the backup its id and number, and makes it visible. Returns the bytes that this has written.
     pub fn commit(self, backup: &mut Backup) -> Result<u64> {
         let Self { repository, marker, earlier } = self;
-        let listing = repository.list()?;
+        let inventory = Inventory::read(&repository)?;
+        let listing = repository.list_with(&inventory)?;
         let highest = listing.backups.last().map_or(0, |it| it.number);
-        backup.number = highest.max(Inventory::read(&repository)?.number) + 1;
+        backup.number = highest.max(inventory.number) + 1;
         backup.id = random_name();
         marker.confirm()?;
         let file = format!("{BACKUPS}/{}", backup.id);

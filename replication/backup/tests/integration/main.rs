@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod bucket;
+mod requests;
 mod s3;
 
 use std::fs;
