@@ -24,7 +24,7 @@ use crate::base::names::ShortName;
 use crate::base::passphrase::{self, Passphrase};
 use crate::base::text;
 use crate::operations::backup::make::{BackupReport, Options, make};
-use crate::operations::backup::{counted, open_failure};
+use crate::operations::backup::{CACHE, counted, open_failure};
 
 /// The file that lists the folders of earlier backups, one in each line. It is in the data folder, or in the state
 /// folder of the backup job.
@@ -172,7 +172,7 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
 fn parse_target(context: &Context, typed: &Path) -> Outcome<Target> {
     let (target, print) = (Target::parse(typed)?, progress::printer(context.clone()));
     target.on_outage(move |warning| print(Progress::Warning(warning)));
-    Ok(target)
+    Ok(target.with_cache(&context.home.join(CACHE)))
 }
 
 fn target_of(context: &Context, typed: &Path, args: &BackupArgs) -> Outcome<Target> {

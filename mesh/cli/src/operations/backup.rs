@@ -13,6 +13,9 @@ use hedgerow_backup::{Error, Fault, Repository};
 use crate::base::exit::{Exit, Failure};
 use crate::base::passphrase;
 
+/// The folder in the data folder that has the indexes of backups on servers.
+pub(crate) const CACHE: &str = "backup-cache";
+
 pub(crate) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

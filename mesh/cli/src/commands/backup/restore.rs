@@ -115,8 +115,11 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     let place = match &args.to {
         Some(to) => {
             extract::check_target(to)?;
-            plan.verify(&repository, &progress)?;
-            extract::write(&repository, &plan, to, &progress)?;
+            // Each read is verified, and a failure leaves no files. So a second download is only needed to name the damage.
+            if let Err(failure) = extract::write(&repository, &plan, to, &progress) {
+                plan.verify(&repository, &progress)?;
+                return Err(failure);
+            }
             done.services = plan.services;
             format!(
                 "{} into {}",

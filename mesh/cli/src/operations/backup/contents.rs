@@ -174,7 +174,9 @@ impl SavedState {
         let chunks = Chunks(Mutex::new(packs));
         let mut state = Self { first: None, parts, current: 0, hints, chunks };
         let first = StatePart::decode(&state.content(0)?);
-        state.first = Some(first.map_err(|error| unknown_format(item, &error))?);
+        let first = first.map_err(|error| unknown_format(item, &error))?;
+        state.announce_all(&first);
+        state.first = Some(first);
         Ok(state)
     }
 
@@ -191,7 +193,14 @@ impl SavedState {
             let why = "the backup lacks a part of the state: choose another one";
             return Err(io::Error::other(why));
         }
-        Ok(StatePart::decode(&self.content(index).map_err(io::Error::other)?)?)
+        let part = StatePart::decode(&self.content(index).map_err(io::Error::other)?)?;
+        self.announce_all(&part);
+        Ok(part)
+    }
+
+    /// An upload announces nothing, but its board asks for chunks in the order of the manifest.
+    fn announce_all(&mut self, part: &StatePart) {
+        self.chunks.packs().announce(part.manifest.chunks().map(|(id, _)| id.0));
     }
 }
 
@@ -205,8 +214,10 @@ impl Source for SavedState {
     }
 
     fn announce(&mut self, chunks: &mut dyn Iterator<Item = (ChunkId, u32)>) {
+        let (packs, chunks) = (self.chunks.packs(), Vec::from_iter(chunks));
+        packs.announce(chunks.iter().map(|(id, _)| id.0));
         if let Some(hint) = self.hints.get(self.current) {
-            self.chunks.packs().hint(&hint.chunk_packs, chunks.map(|it| u64::from(it.1)).sum());
+            packs.hint(&hint.chunk_packs, chunks.iter().map(|it| u64::from(it.1)).sum());
         }
     }
 }

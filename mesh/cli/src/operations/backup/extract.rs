@@ -43,7 +43,7 @@ pub(crate) fn write(
     to: &Path,
     progress: &dyn Fn(Progress<'_>),
 ) -> Outcome {
-    let draft = to.join(UNFINISHED);
+    let (draft, is_new) = (to.join(UNFINISHED), !to.exists());
     // This folder exists only after an interruption.
     let _ = fs::remove_dir_all(&draft);
     let written = write_all(repository, plan, &draft, progress);
@@ -53,6 +53,9 @@ pub(crate) fn write(
         names.try_for_each(|name| fs::rename(draft.join(name), to.join(name)).map_err(fault(to)))
     });
     let _ = fs::remove_dir_all(&draft);
+    if is_new && moved.is_err() {
+        let _ = fs::remove_dir(to);
+    }
     // One call makes the names in all new folders durable.
     let sync = || Ok(rustix::fs::syncfs(File::open(to)?)?);
     moved.and_then(|()| if to.exists() { sync().map_err(fault(to)) } else { Ok(()) })

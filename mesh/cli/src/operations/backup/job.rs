@@ -34,7 +34,8 @@ pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
     let (dir, passphrase) = found.ok_or_else(|| {
         Failure::new(Exit::NotFound, "not-found", format!("{job} is not a job that makes backups"))
     })?;
-    let target = Target::parse_with(dir.as_ref(), &variable)?;
+    let target =
+        Target::parse_with(dir.as_ref(), &variable)?.with_cache(&context.home.join(super::CACHE));
     let caller = context.clone();
     target.on_outage(move |warning| caller.warn(warning));
     if target.is_folder() && !target.has_repository()? {
