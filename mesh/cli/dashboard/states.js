@@ -6,11 +6,12 @@ import * as format from "./format.js";
 import { confirm, give, orderButton, refusal } from "./orders.js";
 import { load } from "./store.js";
 import { table } from "./table.js";
+import { timeline } from "./timeline.js";
 import { exactName, folderHref, instancePicker } from "./volumes.js";
 import { badge, callout, empty, loaded, muted, prose, section } from "./widgets.js";
 
 /** @import { Mesh, Placed, Service } from "./model.js" */
-/** @import { Backup, BackupJob, SavedState, UndoState } from "./types.js" */
+/** @import { Backup, BackupJob, SavedState, SavedStates, UndoState } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
 /** A newer copy replaces a state of less than this age before anybody could restore it. */
@@ -23,6 +24,7 @@ export function statesTab(mesh, service, name) {
   const instance = exactName(service, name);
   const picker = instancePicker(service, instance, (it) => service.href + url`/states/${it}`);
   return [
+    history(service, instance),
     section("Backups", null, backups(service, instance)),
     section("Older states", h("div.actions", picker, saveButton(instance)), states(service, instance)),
     section(
@@ -34,13 +36,38 @@ export function statesTab(mesh, service, name) {
 }
 
 /** @param {Service} service @param {string} instance */
+function history(service, instance) {
+  /** @type {SavedStates | undefined} */
+  const all = loadStates(instance).data;
+  if (!all?.history?.length) return null;
+
+  /** @type {BackupJob[]} */
+  const jobs = (!refusal() && loadBackups(service).data) || [];
+  const backupTimes = jobs.flatMap(({ backups }) => backups.map((it) => it.at));
+  const actionsFor = (/** @type {number} */ at) => {
+    const state = new Date(at * 1000).toISOString();
+    const href = folderHref({ service, instance, origin: { id: state, at }, path: "" });
+    return [
+      h("a.button.small", { href }, "Browse this moment"),
+      orderButton("Go back to it", () => askRestore(instance, { state, at }), { kind: "small" }),
+    ];
+  };
+  return section("Timeline", muted("Choose any second."), timeline(instance, all, backupTimes, actionsFor));
+}
+
+/** @param {string} instance */
+const loadStates = (instance) => load(url`/v1/states/${instance}`, 10_000);
+/** @param {Service} service */
+const loadBackups = (service) => load(url`/v1/services/${service.name}/backups/list`, BACKUPS_MS, {});
+
+/** @param {Service} service @param {string} instance */
 function backups(service, instance) {
   if (refusal()) return callout("off", "The list of backups needs the right to give orders.");
   const none = prose(
     '`hedgerow backup DIR --schedule "0 3 * * *"` makes one each night. Only such backups are listed here.',
   );
   return loaded(
-    load(url`/v1/services/${service.name}/backups/list`, BACKUPS_MS, {}),
+    loadBackups(service),
     (/** @type {BackupJob[]} */ jobs) => {
       const rows = jobs
         .flatMap(({ job, backups }) => backups.map((it) => ({ ...it, job })))
@@ -119,8 +146,8 @@ function saveButton(instance) {
 /** @param {Service} service @param {string} instance */
 function states(service, instance) {
   return loaded(
-    load(url`/v1/states/${instance}`, 10_000),
-    (/** @type {{states: SavedState[], silent: string[], before_updates?: UndoState[]}} */ all) => {
+    loadStates(instance),
+    (/** @type {SavedStates} */ all) => {
       const copies = (/** @type {SavedState} */ { state }) => all.states.filter((it) => it.state === state);
       const isPassing = (/** @type {SavedState} */ it) =>
         !copies(it).some((copy) => copy.pinned) && Math.abs(Date.now() - (it.at ?? 0) * 1000) < PASSING_MS;
@@ -183,7 +210,7 @@ function beforeUpdates(service, instance, kept) {
   );
 }
 
-/** @param {string} instance @param {SavedState} saved */
+/** @param {string} instance @param {{state: string, at: number | null}} saved */
 function askRestore(instance, { state, at }) {
   const time = at ? ` from ${format.moment(at * 1000)}` : "";
   confirm({

@@ -143,6 +143,16 @@
 /** @typedef {{kind: string | null, files: {name: string, text: string}[], settings: string}} RevisionFiles */
 /** @typedef {{state: string, at: number | null, board: string, role: string, pinned: boolean}} SavedState */
 /** @typedef {{state: string, at: number, revision: number | null, boards: string[]}} UndoState */
+/** @typedef {{from: number, to: number | null, changes: {from: number, to: number, bytes: number}[]}} Period */
+/**
+ * @typedef {object} SavedStates
+ * @property {SavedState[]} states
+ * @property {string[]} silent
+ * @property {UndoState[]} [before_updates]
+ * @property {UndoState[]} [before_takeovers]
+ * @property {{at: number}[]} [rewinds]
+ * @property {Period[]} [history]
+ */
 /** @typedef {{name: string, kind: string, bytes: number | null, at: number}} FolderEntry */
 /** @typedef {{id: string, at: number, doubt: string | null}} Backup */
 /** @typedef {{job: string, backups: Backup[], failure: string | null}} BackupJob */

@@ -17,7 +17,7 @@ pub use hedgerow_network::publish::supervisor_socket::{ContainerState, Container
 use serde::{Deserialize, Serialize};
 
 pub use crate::agent::services::undo::view::{
-    ExtendedStatesView, PeriodView, RewindView, UndoStateView,
+    ChangeView, ExtendedStatesView, PeriodView, RewindView, UndoStateView,
 };
 pub use crate::agent::{Detail, EventLine, ExtendedStatus, MeshProblem, Status};
 use crate::board::commit::build_commit;

@@ -351,12 +351,13 @@ fn intact_copy(
             && !pack_set.packs[pack].is_retired
             && if_intact(pack_set.read_entry(at))?.is_some()
         {
-            let pack = &pack_set.packs[pack];
+            let pack = &mut pack_set.packs[pack];
             if verified.contains(&pack.name)
                 || if_intact(pack.open(&pack_set.repository).index())?.is_some()
             {
                 return Ok(Some(pack.name.clone()));
             }
+            pack.retire(&pack_set.repository)?;
         }
     }
     Ok(None)

@@ -36,7 +36,7 @@ use crate::error::{FolderError, StorageError};
 use crate::layout::STATES;
 use crate::locked;
 use crate::queue::{Queue, StoreWorkers};
-use crate::state::to_checkpoint_id;
+use crate::state::{ckpt, to_checkpoint_id};
 use crate::worker::StoreWorker;
 
 /// Streams to one peer. The peer accepts no more.
@@ -271,6 +271,7 @@ fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchErr
         worker.storage.check_for_loss(id, state.size()?);
     }
 
+    worker.storage.catalog.bare_bases.remove(&ckpt(id));
     worker.storage.maintain_history();
 
     // The files of the new state may need more space than those of the last one.

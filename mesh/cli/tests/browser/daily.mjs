@@ -226,6 +226,26 @@ async function restore(page, address) {
   assert.equal(await note(), "first");
 }
 
+async function deletedPhoto(page) {
+  const inside = (script) => shell(`"$PROGRAM" exec ${SERVICE} -- sh -c "$1"`, script);
+  await go(page, "Backups", "Service");
+  const timeline = page.getByRole("region", { name: "Timeline" });
+  await timeline.waitFor();
+  await inside("echo sunset > /srv/photo.jpg");
+  await sleep(2000);
+  const before = await page.evaluate(() => new Date().toLocaleString("sv").replace(" ", "T").replace(/:00$/, ""));
+  await sleep(1000);
+  await inside("busybox rm /srv/photo.jpg");
+
+  await timeline.getByLabel("Date and time").fill(before);
+  await examine(page, "timeline");
+  await link(timeline, "Browse this moment").click();
+  await page.getByRole("rowheader").getByRole("link", { name: /pages/ }).click();
+  await button(page, "Restore photo.jpg").click();
+  await agree(page, "Restore");
+  assert.equal(await inside("busybox cat /srv/photo.jpg"), "sunset\n");
+}
+
 async function largeFolder(page) {
   await shell(
     `"$PROGRAM" exec ${SERVICE} -- sh -c 'busybox mkdir /srv/many; cd /srv/many; touch $(busybox seq 10000 15009)'`,
@@ -265,6 +285,7 @@ try {
   await newerVersionStays(page);
   await updateAndUndo(page, address);
   await restore(page, address);
+  await deletedPhoto(page);
   await largeFolder(page);
   await cardsAndPhone(page);
 } catch (error) {

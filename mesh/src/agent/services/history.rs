@@ -14,7 +14,6 @@ use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_IN_PLACE;
-use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::tasks::spawn;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -26,10 +25,8 @@ use crate::remote::undo::Question;
 
 /// The time between two looks at the services that have left this board.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// The history of such a service stays until its newest state is this old: as long as its daily states would.
-const LEFT_S: u64 = 7 * DAY_S;
-/// Its age counts only after this time, because the clock may be wrong after a boot.
-const AGE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The default history of such a service stays as long as its daily states would.
+const LEFT_TIME: Duration = Duration::from_secs(7 * DAY_S);
 /// A service may rename files that the state of a past second needs, while that state is being made.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -76,32 +73,37 @@ impl Client {
     }
 
     async fn expire_left_histories(&self) {
-        let (mut asked, mut aged_at) = (BTreeMap::<Instance, SpecHash>::new(), Instant::now());
+        // When each instance was first seen to have left, and the last order about which its active was asked.
+        let mut known = BTreeMap::<Instance, (Instant, Option<SpecHash>)>::new();
         while self.runs_after(POLL_INTERVAL).await {
             let left = self.left_instances().await;
-            asked.retain(|instance, _| left.contains_key(instance));
-            let checks_age = aged_at.elapsed() >= AGE_INTERVAL;
-            if checks_age {
-                aged_at = Instant::now();
-            }
+            known.retain(|instance, _| left.contains_key(instance));
 
             for (instance, (active, order)) in left {
+                let (since, asked) =
+                    known.entry(instance.clone()).or_insert((Instant::now(), None));
+                let (is_expired, mut is_off) = (since.elapsed() >= LEFT_TIME, false);
                 // Only the boards of a service get its new file.
-                let mut is_off = false;
-                if asked.get(&instance) != Some(&order) {
+                if *asked != Some(order) {
                     let name = instance.to_string();
                     let listing = self.ask_for_undo(active, &name, Question::default()).await;
-                    asked.extend(listing.is_some().then(|| (instance.clone(), order)));
+                    *asked = listing.is_some().then_some(order);
                     is_off = listing.is_some_and(|it| it.is_history_off);
                 }
-                if is_off || checks_age {
-                    let before = if is_off { u64::MAX } else { unix_now().saturating_sub(LEFT_S) };
-                    let job = self.scrub_job(&instance, move |worker| {
-                        worker.storage.drop_history_if_older(before);
-                        Ok(())
-                    });
-                    // The next hour tries again.
-                    let _ = job.await;
+                if !is_off && !is_expired {
+                    continue;
+                }
+
+                let job = self.scrub_job(&instance, move |worker| {
+                    if is_off || worker.storage.catalog.history == History::Unasked {
+                        worker.storage.drop_history();
+                    }
+                    Ok(())
+                });
+                if job.await.is_err() {
+                    *asked = None;
+                } else if is_expired {
+                    *since = Instant::now();
                 }
             }
         }
@@ -147,6 +149,11 @@ impl Client {
             (row.is_some_and(|row| row.active == node.id()), row.map(|row| row.base), instance)
         });
         let (is_active, base, instance) = found.await.map_err(failed)?;
+
+        let known = queue.run(move |worker| worker.storage.state_of_point(point, base));
+        if let Some(id) = known.await.map_err(failed)? {
+            return Ok(id);
+        }
 
         let mut attempt = 1;
         loop {

@@ -1,12 +1,14 @@
 //! Runs the requests to another computer: with a timeout, and again after a fault of the link.
 
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 
 /// A router needs minutes for a restart. A computer that has never answered is probably misspelled or off.
 const RETRY_FOR: Duration = Duration::from_secs(300);
@@ -19,6 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 
+/// Requests that run at once share the link, so each one gets the time for all of them.
+static BYTES_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 static RUNTIME: LazyLock<io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build());
 
@@ -90,13 +94,25 @@ fn attempt<T: Send>(
     request: &(impl AsyncFn() -> io::Result<T> + Sync),
 ) -> io::Result<T> {
     let runtime = RUNTIME.as_ref().map_err(io::Error::other)?;
-    let limit = TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN);
-    let run = || runtime.block_on(async { tokio::time::timeout(limit, request()).await });
-    thread::scope(|scope| {
+    let run = || {
+        runtime.block_on(async {
+            let mut answer = pin!(request());
+            if let Ok(answer) = timeout(TIMEOUT, &mut answer).await {
+                return Ok(answer);
+            }
+            let shared_bytes = BYTES_IN_FLIGHT.load(Ordering::Relaxed) as u64;
+            timeout(Duration::from_secs(shared_bytes / BYTES_PER_SECOND_MIN), answer).await
+        })
+    };
+
+    BYTES_IN_FLIGHT.fetch_add(bytes, Ordering::Relaxed);
+    let answer = thread::scope(|scope| {
         let answer = thread::Builder::new().spawn_scoped(scope, run)?.join();
         let answer = answer.map_err(|_| io::Error::other("the answer is malformed"))?;
         answer.map_err(|_| transient("it does not answer"))?
-    })
+    });
+    BYTES_IN_FLIGHT.fetch_sub(bytes, Ordering::Relaxed);
+    answer
 }
 
 /// An error after which the request is repeated.

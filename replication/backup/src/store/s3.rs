@@ -177,7 +177,14 @@ impl S3 {
             Ok(_) => Err(not_s3()),
             // Only packs and key files are renamed.
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                self.put(to, &self.read(from, 0, FILE_BYTES_MAX)?.into())
+                // The original is removed next, and a gateway may have shortened the range.
+                let bytes = self.read(from, 0, FILE_BYTES_MAX)?;
+                if !self.read(from, bytes.len() as u64, 1)?.is_empty() {
+                    return Err(io::Error::other(format!(
+                        "the server sends only a part of {from}"
+                    )));
+                }
+                self.put(to, &bytes.into())
             }
             Err(error) => Err(error),
         }

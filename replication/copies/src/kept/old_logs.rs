@@ -32,6 +32,12 @@ pub(crate) struct OldLogs {
 }
 
 impl LogFolder {
+    /// The length of the received and the kept segments before the state `id`.
+    pub(crate) fn received_bytes_before(&self, id: CkptId) -> u64 {
+        let all = [self.inbox(), self.history()].map(|it| log::segments(&it).unwrap_or_default());
+        BTreeMap::from_iter(all.concat()).range(..id).map(|(_, bytes)| bytes).sum()
+    }
+
     /// Adds the present segments to the history, if the service wants one. After an error, the history has a gap.
     pub(crate) fn link_to_history(&self) {
         let history = self.history();
@@ -93,6 +99,8 @@ impl OldLogs {
                 false => self.outline_of_closed(&history, id, &file),
             };
             let (outline, disk_bytes) = (read.unwrap_or_default(), file.blocks() * 512);
+            // Without a time, its records are in memory, or from an earlier release.
+            let is_open = is_open && (file.len() == 0 || outline.times.is_some());
             all.push(Segment { id, outline, disk_bytes, is_open });
         }
         Ok(all)
@@ -135,7 +143,7 @@ impl OldLogs {
 
 /// Reads only the first time of a segment that still grows.
 fn outline_of_open(history: &Path, id: CkptId, file: &Metadata) -> Result<Outline, LogError> {
-    let first = outline(history, id, |_| false)?.refused;
-    let times = first.map(|first| (first, first.max(file.mtime().try_into().unwrap_or(0))));
-    Ok(Outline { times, ..Outline::default() })
+    let start = outline(history, id, |_| false)?;
+    let times = start.refused.map(|first| (first, first.max(file.mtime().try_into().unwrap_or(0))));
+    Ok(Outline { times, ..start })
 }

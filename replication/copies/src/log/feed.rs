@@ -221,7 +221,7 @@ impl Feeds {
 
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(feed.clone().follow_servers());
-        tasks.spawn_boxed(feed.clone().ask_for_states(self.state_requests.clone()));
+        tasks.spawn_boxed(feed.clone().keep_lone_log(self.state_requests.clone()));
         tasks.spawn_boxed(
             feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)),
         );

@@ -3,20 +3,19 @@
 //! The present data of each service comes first. The steps follow each other as the disk fills:
 //!
 //! 1. The disk has less than its [reserve](history_reserve) free, and the history of an instance takes more than a quarter
-//!    of the space that would be free without it ([`Storage::check_history`]). The oldest logs go. Then the node drops the
+//!    of the space that would be free without it ([`Storage::check_history`]). The oldest logs go, and the node drops the
 //!    oldest states of a default history.
 //! 2. The disk is nearly full ([`Storage::check_free_space`]). The node drops all default history of the board, and the
 //!    older half of the other history. Each store drops its states from before takeovers, or else its oldest undo state,
 //!    but never the newest ([`Storage::expire_undo_states`]).
 //! 3. A copy or a takeover does not fit ([`Storage::reclaim_space`]). The older states of that copy go in the order of their
-//!    [`Reason`](crate::kept::Reason). If a fold has no space for the old bytes, they all go at once.
+//!    [`Reason`]. If a fold has no space for the old bytes, they all go at once.
 //! 4. That is not enough, or a log, an update or a write does not fit. The volumes on that disk lose the files of their
 //!    older states, whatever their reason ([`hedgerow_volume::guard`]). A file server does that by itself, because a write
 //!    cannot wait for a job of the store.
 //!
 //! The newest state of a copy, the state to which a failed update returns, and files that are set aside never give way here.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -36,7 +35,7 @@ use crate::disk::{
 use crate::error::StorageError;
 use crate::folder::{EpochMarker, links};
 use crate::kept::undo_list::{DAY_S, UNDO_STATES_MAX, UndoState};
-use crate::kept::{Entry, History, NEWEST_KEPT};
+use crate::kept::{Entry, History, NEWEST_KEPT, Reason};
 use crate::layout::{GUARD, STATES, home};
 use crate::state::{ckpt, to_checkpoint_id};
 use crate::storage::Storage;
@@ -137,18 +136,15 @@ impl Storage {
         Ok(has_any || had_runs)
     }
 
-    /// Gives up all history of a service that has left this board, if its newest state is from before this unix time.
-    pub fn drop_history_if_older(&mut self, unix: u64) {
-        if self.dates().last().is_none_or(|(_, at)| *at >= unix) {
-            return;
-        }
+    /// Gives up all history of a service that has left this board.
+    pub fn drop_history(&mut self) {
         self.catalog.log_hours = Some(0);
         self.maintain_history();
         let instance = self.site.instance.clone();
         self.site.report(Input::HistoryTooLarge { instance, excess_percent: 100 });
     }
 
-    /// Drops old logs if their space is needed. If there are none, returns the part of the states that should go.
+    /// Drops old logs if their space is needed, or returns the part of the default history that should go.
     fn excess_percent(&mut self) -> Result<u8, StorageError> {
         let Some(newest) = self.stored_states()?.pop() else { return Ok(0) };
         if self.in_place().kept_root(newest)?.is_none() {
@@ -162,14 +158,26 @@ impl Storage {
             return Ok(0);
         }
 
-        let log_bytes: u64 = self.trim_history()?.iter().map(|run| run.disk_bytes).sum();
+        let runs = self.trim_history()?;
+        let log_bytes: u64 = runs.iter().map(|run| run.disk_bytes).sum();
         let space = self.in_place().volume_index()?.space()?;
         let held = log_bytes + space.limbo_bytes + space.pack_bytes;
         let excess = excess_bytes(held, space.free_bytes).min(lacking);
-        if excess == 0 || self.drop_oldest_runs(excess)? {
+        if excess == 0 {
             return Ok(0);
         }
-        Ok((100 * excess).div_ceil(held) as u8)
+
+        // Daily states are older than any log. One of the older states may be the base of the row, which stays.
+        let is_default = self.catalog.history == History::Unasked;
+        let first_base = runs.first().map(|run| run.base);
+        let older = self.in_place().kept_ids()?.into_iter().filter(|id| Some(*id) < first_base);
+        let older = self.catalog.entries(older.filter(|id| id.epoch != 0).map(|id| (id, 0)));
+        if is_default && older.iter().filter(|it| it.reason == Reason::History).count() > 1 {
+            return Ok(1);
+        }
+
+        let has_dropped = self.drop_oldest_runs(space.free_bytes + excess)?;
+        Ok(if has_dropped || !is_default { 0 } else { (100 * excess).div_ceil(held) as u8 })
     }
 
     /// Adds `elapsed_s` to the age of each undo state, and removes those that are too old, too many or lost. A disk that is
@@ -295,11 +303,7 @@ impl Storage {
         if let Some(newest) = self.newest_of_own_copy() {
             let space = self.in_place().volume_index().ok().and_then(|volume| volume.space().ok());
             bytes += space.map_or(0, |space| space.limbo_bytes + space.pack_bytes);
-            let folder = self.site.log_folder();
-            let log =
-                [folder.inbox(), folder.history()].map(|it| log::segments(&it).unwrap_or_default());
-            let log = BTreeSet::from_iter(log.concat());
-            bytes += log.iter().filter(|(base, _)| *base < newest).map(|(_, len)| len).sum::<u64>();
+            bytes += self.site.log_folder().received_bytes_before(newest);
         }
         bytes
     }

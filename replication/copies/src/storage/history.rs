@@ -7,20 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use hedgerow_core::base::id::Epoch;
+use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, times};
 use hedgerow_replication::vfs::OsVfs;
+use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_volume::Error;
 use hedgerow_volume::follow::Tail;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::is_nearly_full;
+use crate::disk::{is_nearly_full, lacks_space};
 use crate::error::StorageError;
 use crate::kept::LOG_HOURS_MAX;
 use crate::kept::runs::{self, Run};
-use crate::kept::undo_list::{UNKNOWN, UndoState};
+use crate::kept::undo_list::UndoState;
 use crate::progress::Phase;
 use crate::state::{ckpt, to_checkpoint_id};
 use crate::storage::Storage;
@@ -32,13 +32,15 @@ type Result<T> = std::result::Result<T, StorageError>;
 const CLOCK_ERROR_MAX: u64 = 60;
 
 /// A time of which each second can be restored. Times are unix seconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Period {
     pub from: u64,
     /// The time of the last change.
     pub to: u64,
     /// Whether the log of this board has not ended.
     pub is_open: bool,
+    /// The first and the last second of each of its runs, and the disk space of that log.
+    pub runs: Vec<(u64, u64, u64)>,
 }
 
 /// The place in the history of a board that comes closest to a given second, and is not after it.
@@ -50,6 +52,16 @@ pub struct Point {
     pub at: u64,
     /// Whether the log continues after the given second. Otherwise changes after `at` may be missing.
     pub is_exact: bool,
+    /// Whether the service runs on this board, and has changed nothing after `end`.
+    pub is_live_end: bool,
+}
+
+impl Point {
+    /// It takes the place of the version in the list of undo states.
+    fn digest(self) -> Digest16 {
+        let hash = ChunkId::of(format!("{} {}", self.end, self.at).as_bytes()).0;
+        Digest16(std::array::from_fn(|index| hash[index]))
+    }
 }
 
 impl Storage {
@@ -79,7 +91,8 @@ impl Storage {
 
         let mut unused = self.catalog.bare_bases.clone();
         all.iter().for_each(|run| _ = unused.remove(&run.base));
-        self.catalog.pins.states().for_each(|id| _ = unused.remove(&ckpt(id)));
+        let kept_anyway = self.catalog.pins.states().chain(self.catalog.full_state());
+        kept_anyway.for_each(|id| _ = unused.remove(&ckpt(id)));
         let dropped = Vec::from_iter(unused.iter().copied().filter(|id| states.contains_key(id)));
         if !dropped.is_empty() {
             self.in_place().volume_index()?.drop_states(&dropped)?;
@@ -105,19 +118,33 @@ impl Storage {
         Ok(states)
     }
 
-    /// Removes the oldest runs until that has freed `bytes`, but never the newest one. Returns whether there was any.
+    /// Removes the oldest runs until `bytes` are free, but never the newest one. Returns whether there was any.
     pub(super) fn drop_oldest_runs(&mut self, bytes: u64) -> Result<bool> {
-        let (all, mut freed) = (self.trim_history()?, 0);
-        let older = &all[..all.len().saturating_sub(1)];
-        for (run, next) in older.iter().zip(all.iter().skip(1)) {
-            run.segments.iter().for_each(|id| self.catalog.old_logs.remove(*id));
-            freed += run.disk_bytes;
-            if freed >= bytes || next.base == all[older.len()].base {
-                tracing::info!(instance = %self.site.instance, begins_at = next.from, "the disk is short of space, so its history is now shorter");
+        let mut all = self.trim_history()?;
+        let count = all.len();
+        for _ in 1..count {
+            let [oldest, _, ..] = &all[..] else { break };
+            if !lacks_space(self.site.folder(), bytes) {
                 break;
             }
+            oldest.segments.iter().for_each(|id| self.catalog.old_logs.remove(*id));
+            // Its base may hold much more than its log.
+            all = self.trim_history()?;
         }
-        Ok(self.trim_history()?.len() < all.len())
+
+        if let Some(oldest) = all.first().filter(|_| all.len() < count) {
+            let instance = &self.site.instance;
+            tracing::warn!(%instance, begins_at = oldest.from, "its history is now shorter, because the disk lacks space");
+        }
+        Ok(all.len() < count)
+    }
+
+    /// Where the log ends, if the service runs here. Some(None): it is broken, or bulk data has bypassed it.
+    fn live_end(&self) -> Result<Option<Option<Position>>> {
+        let Some(server) = self.site.log_folder().control().map_err(Error::from)? else {
+            return Ok(None);
+        };
+        Ok(Some(server.flush().map_err(Error::from)?.end.filter(|end| end.is_sendable())))
     }
 
     /// Whether a capture of the running service with the state folder `state` would begin a run.
@@ -131,13 +158,21 @@ impl Storage {
 
     /// The times of which each second can be restored, oldest first.
     pub fn periods(&mut self) -> Result<Vec<Period>> {
-        let newest = self.stored_states()?.pop().map(ckpt);
+        let (newest, live_end) = (self.stored_states()?.pop().map(ckpt), self.live_end()?);
         let (mut periods, mut next) = (Vec::<Period>::new(), None);
         for run in self.trim_history()? {
-            // A standby has no segment before the first change.
-            let is_open = run.is_open || run.next.is_some() && run.next >= newest;
-            let from = periods.pop_if(|_| next == Some(run.base)).map_or(run.from, |it| it.from);
-            periods.push(Period { from, to: run.to.max(from), is_open });
+            let is_open = match live_end {
+                Some(end) => {
+                    run.is_open && end.is_some_and(|end| run.segments.last() == Some(&end.state))
+                }
+                // A standby has no segment before the first change.
+                None => run.is_open || run.next.is_some() && run.next >= newest,
+            };
+            let continued = periods.pop_if(|_| next == Some(run.base));
+            let (from, mut runs) =
+                continued.map_or((run.from, Vec::new()), |it| (it.from, it.runs));
+            runs.push((run.from, run.to.max(run.from), run.disk_bytes));
+            periods.push(Period { from, to: run.to.max(from), is_open, runs });
             next = run.next;
         }
         Ok(periods)
@@ -148,14 +183,32 @@ impl Storage {
         let (all, now) = (self.trim_history()?, now.saturating_add(CLOCK_ERROR_MAX));
         let Some(run) = runs::covering(&all, unix, now) else { return Ok(None) };
 
-        let log = self.site.log_folder();
-        if let Some(server) = log.control().map_err(Error::from)? {
-            server.flush().map_err(Error::from)?;
-        }
-        let found = times::find(&log.history(), run.base, unix).map_err(Error::from)?;
-        let is_exact = found.after.is_some_and(|after| after <= now);
-        let at = if is_exact { unix } else { found.before.map_or(run.from, |last| last + 1) };
-        Ok(Some(Point { base: run.base, end: found.end, at, is_exact }))
+        let live_end = self.live_end()?.flatten();
+        let found = times::find(&self.site.log_folder().history(), run.base, unix);
+        let times::Found { end, before, after } = found.map_err(Error::from)?;
+
+        // Only times in the log are by the clock of the active.
+        let is_exact = before.is_some() && after.is_some_and(|after| after <= now);
+        let at = match before {
+            _ if is_exact => unix,
+            // The log may end in the middle of its last second.
+            Some(last) => last + u64::from(end.offset == 0),
+            None => run.from,
+        };
+        let is_live_end = live_end.is_some_and(|live| live.state == end.state && live <= end);
+        Ok(Some(Point { base: run.base, end, at, is_exact, is_live_end }))
+    }
+
+    /// The state that was made of this point before, unless the service has begun from it. A user who browses the files of
+    /// one second asks for it again and again.
+    pub fn state_of_point(
+        &self,
+        point: Point,
+        in_use: Option<CheckpointId>,
+    ) -> Option<CheckpointId> {
+        let same =
+            self.catalog.undo_list().moments.into_iter().rfind(|it| it.version == point.digest());
+        same.map(|it| it.id).filter(|id| Some(*id) != in_use)
     }
 
     /// Keeps the data at this point as a state, for about an hour. If the service runs here, capture it first: its file
@@ -178,7 +231,7 @@ impl Storage {
         }
         tail.keep_as(ckpt(id), volume, guard.as_deref())?;
 
-        let (version, epoch) = (UNKNOWN, Epoch(point.end.state.epoch));
+        let (version, epoch) = (point.digest(), Epoch(point.end.state.epoch));
         let state = UndoState {
             id,
             version,

@@ -43,6 +43,8 @@ const ALLOWED: &[(&str, usize, &str)] = &[
         "copies of stored states; folders that it has taken",
     ),
     ("replication/copies/src/storage.rs", 1, "after `retire_store`"),
+    ("replication/copies/src/downgrade.rs", 1, "old logs, which that release cannot use"),
+    ("replication/copies/src/kept/old_logs.rs", 1, "a history that is turned off"),
     ("replication/copies/src/uploads.rs", 1, "an upload, whose source stays"),
     ("mesh/src/hosted/state.rs", 1, "the service has written its next state"),
     ("mesh/src/mesh/memory.rs", 1, "a temporary board"),
@@ -89,6 +91,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("mesh/containers/src/texts.rs", 3, "texts of the order; edited ones are set aside"),
     ("mesh/containers/src/volumes.rs", 1, "a new volume gets its name"),
     ("replication/copies/src/storage/size.rs", 1, "a marker"),
+    ("replication/copies/src/kept/old_logs.rs", 2, "old logs, which no present data needs"),
     (
         "replication/copies/src/fetch/in_place/space.rs",
         2,

@@ -16,6 +16,7 @@ use std::path::{Component, Path, PathBuf};
 use hedgerow::orders::Progress;
 use hedgerow_backup::{Content, Repository, Service};
 use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_sys::beneath::Folder;
 use rustix::process::geteuid;
 
 use super::contents::{self, Description, Keys, SavedState};
@@ -44,15 +45,19 @@ pub(crate) fn write(
     progress: &dyn Fn(Progress<'_>),
 ) -> Outcome {
     let (draft, is_new) = (to.join(UNFINISHED), !to.exists());
-    // This folder exists only after an interruption.
-    let _ = fs::remove_dir_all(&draft);
+    // A state may have read-only folders, which `remove_dir_all` cannot empty.
+    let remove_draft = || Folder::open(to).and_then(|it| it.remove_tree(UNFINISHED));
+    if draft.exists() {
+        // It is from an interrupted run, and none of its files may become a part of the result.
+        remove_draft().map_err(fault(&draft))?;
+    }
     let written = write_all(repository, plan, &draft, progress);
     progress(Progress::Ended);
     let moved = written.and_then(|()| {
         let mut names = ["services", "keys"].into_iter().filter(|name| draft.join(name).exists());
         names.try_for_each(|name| fs::rename(draft.join(name), to.join(name)).map_err(fault(to)))
     });
-    let _ = fs::remove_dir_all(&draft);
+    let _ = remove_draft();
     if is_new && moved.is_err() {
         let _ = fs::remove_dir(to);
     }

@@ -60,6 +60,11 @@ pub(crate) fn local(unix: u64) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
 }
 
+/// As [`local`], in one word that `--at` takes.
+pub(super) fn argument(unix: u64) -> String {
+    local(unix).replacen(' ', "T", 1).replace(' ', "")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,6 +79,7 @@ mod tests {
             other => panic!("{text}: {other:?}"),
         };
         let two = unix(14, 0);
+        assert_eq!(reads(&argument(two as u64)), two);
         assert_eq!(reads("2026-12-20 14:00"), two - 3 * 86_400);
         for text in [
             "14:00",

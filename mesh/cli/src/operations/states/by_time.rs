@@ -82,7 +82,7 @@ pub(super) async fn choose_for(
         Some(mut found) => {
             let ancestor = to_checkpoint_id(found.point.end.state);
             let mut ids = listed.states.iter().filter_map(|it| parse(&it.state));
-            if ids.all(|id| id <= ancestor) && listed.silent.is_empty() {
+            if found.is_current && ids.all(|id| id <= ancestor) {
                 // The log is still open, so nothing has changed since its end.
                 found.point.at = time.min(unix_now());
             } else if found.point.at < time {
@@ -113,8 +113,11 @@ fn is_closer(
 ) -> bool {
     let discards = |it: &RewindView| it.at <= time && it.epoch > point.end.state.epoch;
     let stored = stored.map(|id| Position::of(ckpt(id)));
-    let is_later = Some(point.end) > stored || point.is_exact && Some(point.end) != stored;
-    is_later && !listed.rewinds.iter().any(discards)
+    // The time of a state is by the clock of the board that has stored it.
+    let is_misdated =
+        stored.is_some_and(|it| it > point.end && it.state.epoch == point.end.state.epoch);
+    (Some(point.end) > stored || point.is_exact && is_misdated)
+        && !listed.rewinds.iter().any(discards)
 }
 
 /// The newest ancestor of the data that the service had at `time`.
@@ -299,11 +302,16 @@ mod tests {
         let listed = listing(&[], &[(3, "2.1", 300)]);
         let state = |seq| CheckpointId { epoch: Epoch(2), seq };
         let end = Position { state: ckpt(state(5)), offset: 90 };
-        let point = Point { base: end.state, end, at: 200, is_exact: false };
+        let point = Point { base: end.state, end, at: 200, is_exact: false, is_live_end: false };
 
         assert!(is_closer(&point, &listed, 250, Some(state(5))));
         assert!(!is_closer(&point, &listed, 250, Some(state(6))));
         assert!(!is_closer(&point, &listed, 350, Some(state(1))));
+
+        let (exact, taken_over) =
+            (Point { is_exact: true, ..point }, CheckpointId { epoch: Epoch(3), seq: 1 });
+        assert!(is_closer(&exact, &listed, 250, Some(state(6))));
+        assert!(!is_closer(&exact, &listed, 250, Some(taken_over)));
     }
 
     #[test]

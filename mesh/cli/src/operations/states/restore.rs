@@ -107,7 +107,7 @@ impl Restore {
             false => None,
         };
         let undo = rewind.filter(|it| it.state == state).map_or(String::new(), |it| {
-            let command = format!("restore {name} --at \"{}\"", at::local(it.at.saturating_sub(1)));
+            let command = format!("restore {name} --at {}", at::argument(it.at.saturating_sub(1)));
             context.hint("To undo this, run `{}`. ", &command)
         });
 

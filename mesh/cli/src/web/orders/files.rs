@@ -45,7 +45,7 @@ struct WhichFolder {
     #[serde(default)]
     #[schemars(with = "String")]
     path: DataPath,
-    /// A `state` of `/v1/states/{service}`.
+    /// A `state` of `/v1/states/{service}`, or a time as for `hedgerow restore --at`.
     state: Option<String>,
     backup: Option<WhichBackup>,
     /// Lists only the names that have each of these words, in any case.
@@ -83,7 +83,7 @@ struct RestorePathOrder {
     /// A file or a folder.
     #[schemars(with = "String")]
     path: DataPath,
-    /// A `state` of `/v1/states/{service}`.
+    /// A `state` of `/v1/states/{service}`, or a time as for `hedgerow restore --at`.
     state: Option<String>,
     backup: Option<WhichBackup>,
     /// Stop the instance before the change, and start it afterwards.

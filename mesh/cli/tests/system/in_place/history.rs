@@ -63,6 +63,11 @@ fn each_second_outlasts_a_takeover_and_its_restore_can_be_undone() {
     seconds.push(change(&cluster, second, "echo later > word; sync word"));
     assert_exports(&cluster, &seconds);
 
+    let archive = cluster.boards[0].home.join("second.tar");
+    let export = ["export", "notes", archive.to_str().unwrap(), "--at", &seconds[3].0];
+    let [one, again] = [(); 2].map(|()| cluster.boards[0].json(&export)["state"].clone());
+    assert_eq!(one, again);
+
     let preview = cluster.boards[0].json(&["restore", "notes", "--at", &seconds[3].0, "--dry-run"]);
     let paths = ["added", "changed", "removed"].map(|kind| preview[kind][0]["path"].as_str());
     assert_eq!(paths, [Some("data"), Some("word"), None], "{preview}");

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::ops::Deref;
-use std::time::Duration;
 
 use futures::future::join_all;
 use hedgerow_copies::kept::undo_list::UndoState;
@@ -13,7 +12,6 @@ use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::record::Name;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::super::states::{row_of, with_names};
 use crate::agent::{AskError, Client};
@@ -21,8 +19,6 @@ use crate::remote::undo::Question;
 
 /// So many boards without a role in the service are asked for states from before takeovers.
 const OTHERS_MAX: usize = 30;
-/// Such a board must not delay the answer for long.
-const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The stored states of a service, with the fields that `StatesView` lacks. In JSON, both are one flat object.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,6 +57,21 @@ pub struct PeriodView {
     pub to: Option<u64>,
     /// The name of the board.
     pub board: String,
+    /// How much the service has changed in each part of this time, oldest first.
+    pub changes: Vec<ChangeView>,
+}
+
+/// A part of the write log, mostly of one hour. Times are unix seconds.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ChangeView {
+    /// Its first second.
+    pub from: u64,
+    /// The time of its last change.
+    pub to: u64,
+    /// Its disk space.
+    pub bytes: u64,
 }
 
 /// A restore, a rollback with data, a failed trial or a forced recovery.
@@ -114,13 +125,9 @@ impl Client {
         let (boards, others) = boards.await?;
 
         let question = Question { wants_advice: false, wants_space: true };
-        let asked =
-            join_all(boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, question)));
-        let others_asked =
-            join_all(others.iter().map(|(board, _)| {
-                timeout(OTHERS_TIMEOUT, self.ask_for_undo(*board, &name, question))
-            }));
-        let (listings, other_listings) = tokio::join!(asked, others_asked);
+        let ask = |(board, _): &(NodeId, String)| self.ask_for_undo(*board, &name, question);
+        let (listings, other_listings) =
+            tokio::join!(join_all(boards.iter().map(ask)), join_all(others.iter().map(ask)));
 
         // The boards have dropped their lost states by now.
         let reply = self.answer(Command::States(name.clone())).await?;
@@ -136,13 +143,15 @@ impl Client {
         }
         // A former active may have no role any more.
         for ((_, board), listing) in others.iter().zip(other_listings) {
-            let listing = listing.ok().flatten().unwrap_or_default();
+            let listing = listing.unwrap_or_default();
             history.extend(periods_of(&listing.periods, board, false));
             takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
         }
         let (before_updates, before_takeovers) = (views_of(updates), views_of(takeovers));
 
-        history.sort_by_key(|it| Reverse((it.to.unwrap_or(u64::MAX), it.from)));
+        // A period within another one tells nothing new.
+        history.sort_by_key(|it| (Reverse(it.to.unwrap_or(u64::MAX)), it.from));
+        history.dedup_by(|next, wider| next.from >= wider.from);
 
         let rewinds = self.query(move |_, node| rewinds_of(node, &name)).await?;
         Ok(ExtendedStatesView {
@@ -172,7 +181,8 @@ fn views_of(mut copies: Vec<(UndoState, &String)>) -> Vec<UndoStateView> {
 fn periods_of(periods: &[Period], board: &str, has_role: bool) -> Vec<PeriodView> {
     let view = |it: &Period| {
         let to = Some(it.to).filter(|_| !(it.is_open && has_role));
-        PeriodView { from: it.from, to, board: board.to_owned() }
+        let changes = it.runs.iter().map(|&(from, to, bytes)| ChangeView { from, to, bytes });
+        PeriodView { from: it.from, to, board: board.to_owned(), changes: changes.collect() }
     };
     periods.iter().map(view).collect()
 }

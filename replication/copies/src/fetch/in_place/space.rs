@@ -63,8 +63,7 @@ pub(super) fn must_give_up(
     if !has_waited || !worker.is_not_ready || fits(worker, demand) {
         return Ok(false);
     }
-    let log = segments(&worker.site.log_folder().inbox()).unwrap_or_default();
-    let log_bytes: u64 = log.iter().filter(|(base, _)| *base < id).map(|(_, len)| len).sum();
+    let log_bytes = worker.site.log_folder().received_bytes_before(id);
     let volume = worker.storage.volume()?;
     let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
     let available =
@@ -82,6 +81,7 @@ pub(super) fn give_up(
     worker.storage.in_place().report_given_up(all);
     worker.storage.volume()?.free_space_for(target, false)?;
     remove_log(&worker.site.log_folder().inbox(), id);
+    remove_log(&worker.site.log_folder().history(), id);
     let demand = Demand::between(worker.storage.volume()?.head(), target)?;
     if !fits(worker, demand) {
         worker.storage.volume()?.free_space_for(target, true)?;

@@ -1,24 +1,26 @@
-//! Asks for states while no board receives the log, so that the log on this disk serves as history.
+//! Lets the log on this disk serve as history while no board receives it: syncs it, and asks for its states.
 //!
 //! The node captures only for its targets. It cannot tell whether a state would be in place, and only those are cheap.
 
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_replication::log::Position;
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Feed, ledger_time};
 use crate::log::ends::for_log;
 
-/// The time between two looks at a log that changes. A standby mostly connects sooner after a start.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// The pause doubles up to this while no state comes, as during a trial or for a service without history.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The time between two looks at a log that changes. A power cut costs the history about this much.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The delay before the next request doubles up to this while no state comes, as during a trial.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The state after bulk data waits so many pauses for the end of the upload.
-const UPLOAD_PAUSES_MAX: u32 = 5;
+const UPLOAD_PAUSES_MAX: u32 = 10;
 /// A log with changes gets a state after this time.
 const STATE_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -33,34 +35,40 @@ struct LoneLog {
 }
 
 impl Feed {
-    pub(super) async fn ask_for_states(self: Arc<Self>, requests: broadcast::Sender<Instance>) {
-        let (mut pause, mut upload_pauses) = (PAUSE_MIN, 0);
+    pub(super) async fn keep_lone_log(self: Arc<Self>, requests: broadcast::Sender<Instance>) {
         let (mut last_end, mut due) = (None, Instant::now() + STATE_INTERVAL);
+        let (mut retry_at, mut retry_delay, mut upload_pauses) = (Instant::now(), PAUSE, 0);
         loop {
-            sleep(pause).await;
+            sleep(PAUSE).await;
             let Some(LoneLog { end, is_bypassed, wants_state }) = self.lone_log() else {
                 self.alone.notified().await;
-                pause = PAUSE_MIN;
+                (retry_at, retry_delay) = (Instant::now(), PAUSE);
                 continue;
             };
 
             let before = std::mem::replace(&mut last_end, end);
-            let is_new_segment =
-                end.is_some_and(|end| before.is_none_or(|it| it.state != end.state));
-            if is_new_segment {
-                (pause, due) = (PAUSE_MIN, Instant::now() + STATE_INTERVAL);
+            if end.is_some_and(|end| before.is_none_or(|it| it.state != end.state)) {
+                let now = Instant::now();
+                (due, retry_at, retry_delay, upload_pauses) = (now + STATE_INTERVAL, now, PAUSE, 0);
+            }
+            if let Some(end) = end.filter(|end| end.offset > 0 && Some(*end) != before) {
+                let segment = self.folder.history().join(end.state.to_string());
+                // After an error, a power cut costs more of the history. A service without one has no such file.
+                let _ = spawn_blocking(move || File::open(segment)?.sync_data()).await;
             }
 
-            let has_changes = end.is_some_and(|end| end.offset > 0);
+            let (has_changes, now) = (end.is_some_and(|end| end.offset > 0), Instant::now());
+            let is_wanted = wants_state || is_bypassed || has_changes && now >= due;
             if is_bypassed && end != before && upload_pauses < UPLOAD_PAUSES_MAX {
                 upload_pauses += 1;
-            } else if wants_state || is_bypassed || has_changes && Instant::now() >= due {
+            } else if is_wanted && now >= retry_at {
                 // An error means that the agent is stopping.
                 let _ = requests.send(self.instance.clone());
-                upload_pauses = 0;
-                pause = if end == before { PAUSE_MAX.min(2 * pause) } else { pause };
-            } else if has_changes {
-                let _ = timeout_at(due, self.alone.notified()).await;
+                retry_delay = RETRY_DELAY_MAX.min(2 * retry_delay);
+                retry_at = now + retry_delay;
+            } else if is_wanted || has_changes {
+                let until = if is_wanted { retry_at } else { due };
+                let _ = timeout_at(until, self.alone.notified()).await;
             } else {
                 self.alone.notified().await;
             }
