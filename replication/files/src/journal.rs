@@ -257,6 +257,8 @@ impl Journal {
 
     /// Begins the segment of the state `id`.
     pub(crate) fn cut(&mut self, id: CkptId) {
+        // The history then knows that nothing has changed until now.
+        self.writer.set_time(unix_now());
         self.writer.cut(id);
         self.publish();
     }

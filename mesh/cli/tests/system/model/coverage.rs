@@ -9,7 +9,7 @@ use super::sequences;
 const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose config, compose logs, compose ps, \
     delta inspect, df, diff, doctor, events, history, \
     logs, mesh ls, nodes, ping, ps, resolve, states, stats, status, ticket ls, token ls, update keys, update status, \
-    version, volume ls, why, api POST /v1/services/{service}/source, api POST /v1/services/{service}/check-images, \
+    version, volume, volume ls, why, api POST /v1/services/{service}/source, api POST /v1/services/{service}/check-images, \
     api POST /v1/services/{service}/files/list, api POST /v1/services/{service}/files/read, \
     api POST /v1/services/{service}/files/download, api POST /v1/services/{service}/backups/list";
 

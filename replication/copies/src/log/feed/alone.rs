@@ -3,11 +3,13 @@
 //! The node captures only for its targets. It cannot tell whether a state would be in place, and only those are cheap.
 
 use std::fs::File;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::service::order::Instance;
-use hedgerow_replication::log::Position;
+use hedgerow_replication::log::{self, Position};
 use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -51,10 +53,10 @@ impl Feed {
                 let now = Instant::now();
                 (due, retry_at, retry_delay, upload_pauses) = (now + STATE_INTERVAL, now, PAUSE, 0);
             }
-            if let Some(end) = end.filter(|end| end.offset > 0 && Some(*end) != before) {
-                let segment = self.folder.history().join(end.state.to_string());
-                // After an error, a power cut costs more of the history. A service without one has no such file.
-                let _ = spawn_blocking(move || File::open(segment)?.sync_data()).await;
+            if end != before {
+                let history = self.folder.history();
+                // After an error, a power cut costs more of the history.
+                let _ = spawn_blocking(move || sync_segments(&history, before)).await;
             }
 
             let (has_changes, now) = (end.is_some_and(|end| end.offset > 0), Instant::now());
@@ -83,4 +85,12 @@ impl Feed {
         let wants_state = has_holes || ledger.report(ledger_time()).wants_state;
         shared.is_alone().then_some(LoneLog { end, is_bypassed: ledger.is_bypassed(), wants_state })
     }
+}
+
+/// Syncs the segments that may have grown since the log has ended at `before`. A service without a history has none.
+fn sync_segments(history: &Path, before: Option<Position>) -> io::Result<()> {
+    let all = log::segments(history)?;
+    let first = before.map(|end| end.state).or(all.last().map(|(id, _)| *id));
+    let mut grown = all.iter().filter(|(id, bytes)| Some(*id) >= first && *bytes > 0);
+    grown.try_for_each(|(id, _)| File::open(history.join(id.to_string()))?.sync_data())
 }
