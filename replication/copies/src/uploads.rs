@@ -37,7 +37,7 @@ const FOLDER: &str = ".hedgerow-uploads";
 const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
 /// The free space that a state needs, in percent of its files. It is on the disk twice: in the store of its service, and
 /// first as an upload, then as files. The rest is for manifests and indexes.
-const SPACE_PERCENT: u64 = 210;
+pub(crate) const SPACE_PERCENT: u64 = 210;
 /// A stored upload stays only if the disk has this much free space beside that for the files, bytes.
 const RESERVE_BYTES: u64 = 128 << 20;
 
@@ -54,6 +54,10 @@ pub enum UploadError {
         "{0}. It cannot be moved instead while its files have other hard links, as in its older states. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
     )]
     Shared(Box<Self>),
+    #[error(
+        "the disk has space only for what differs, and the service keeps changing its files: stop it, and try again"
+    )]
+    Changing,
     #[error("a large import needs an agent that runs as root, on a file system such as ext4")]
     Unsuitable,
     #[error("{}: {source}; check the disk", path.display())]
@@ -116,7 +120,7 @@ fn name_of(state: &Manifest) -> Result<CkptId, ManifestError> {
 }
 
 /// A new id that says nothing about the content.
-pub(crate) fn random_id() -> CheckpointId {
+pub fn random_id() -> CheckpointId {
     id_of(*hedgerow_sys::random_seed())
 }
 

@@ -82,7 +82,7 @@ fn before_updates(states: &[UndoStateView]) -> String {
 }
 
 fn before_takeovers(states: &[UndoStateView]) -> String {
-    let mut table = Table::new(&["BEFORE A TAKEOVER", "KEPT SINCE", "BOARD"]);
+    let mut table = Table::new(&["BEFORE A TAKEOVER OR RESTORE", "KEPT SINCE", "BOARD"]);
     for it in states {
         table.row(vec![it.state.clone(), at::local(it.at), it.boards.join("; ")]);
     }

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
-use hedgerow_copies::uploads::Uploads;
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::state::to_checkpoint_id;
+use hedgerow_copies::uploads::{Uploads, check_name, random_id};
+use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
+use hedgerow_volume::parts::Part;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
@@ -46,10 +51,18 @@ pub(super) async fn upload_removed(task: &ServiceTask, client: &Client, pipe: Pi
 pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let first = chunks::part(pipe).await?;
     let base = client.base_of(&task.service).await?;
-    if !first.is_whole() {
-        let id = client.receive_upload(&task.service, pipe, first, base).await?;
-        pipe.send(&[]).await?;
-        pipe.send_json(&id).await?;
+    let (working, is_whole) = (pipe.without_work_limit(), first.is_whole());
+    let direct = working.keep_alive(client.store_for_direct_upload(&task.service, &first)).await?;
+    if direct.is_some() || !is_whole {
+        let id = match direct {
+            Some(queue) => put_directly(&queue, working, first, base).await?,
+            None => client.receive_upload(&task.service, pipe, first, base).await?,
+        };
+        // The sender has named a whole state itself.
+        if !is_whole {
+            pipe.send(&[]).await?;
+            pipe.send_json(&id).await?;
+        }
         return Ok(0);
     }
     let state = first.manifest;
@@ -64,6 +77,23 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     chunks::fetch(pipe, &wanted, to).await?;
     pipe.keep_alive(stored).await??.map_err(failed)?;
     Ok(0)
+}
+
+async fn put_directly(
+    queue: &Queue,
+    pipe: Pipe<'_>,
+    first: Part,
+    base: Option<CheckpointId>,
+) -> Result<CheckpointId, ReplyError> {
+    let mut id = random_id();
+    if first.is_whole() {
+        id = to_checkpoint_id(first.manifest.ckpt);
+        check_name(&first.manifest, id).map_err(failed)?;
+    }
+    let stored = source::feed(pipe, first, |mut source| {
+        queue.run(move |worker| worker.storage.receive_directly(id, &mut source, base))
+    });
+    pipe.keep_alive(Box::pin(stored)).await??.map_err(failed)?.map_err(failed).map(|()| id)
 }
 
 pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {

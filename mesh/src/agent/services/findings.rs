@@ -106,7 +106,14 @@ impl Client {
     /// What is wrong with the data folder, or is noted in it. Blocks.
     fn data_folder_remarks(&self) -> Vec<Remark> {
         let all = [
-            faults::disk_space(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
+            faults::disk_space(&self.home).map(|it| {
+                let text = format!(
+                    "{}; `{} df` shows what fills the disk",
+                    it.with_fix(),
+                    self.terms.hedgerow
+                );
+                Remark::problem("disk", text)
+            }),
             faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
             (Home::at(&self.home).set_aside(None) > 0).then(|| {
                 let list = format!("`{} prune --dry-run`", self.terms.hedgerow);

@@ -106,6 +106,23 @@ impl Client {
             .map_err(failed)
     }
 
+    /// The store that must take an upload with this first part itself, because a separate upload does not fit.
+    pub(in crate::agent) async fn store_for_direct_upload(
+        &self,
+        name: &Name,
+        first: &Part,
+    ) -> Option<Queue> {
+        let (queue, first, name) =
+            (self.store_queue(name).await.ok()??, first.clone(), name.clone());
+        let instance = self.query(move |_, node| {
+            let instance = node.directory().instance_named(&name);
+            row_of(node, &instance).is_some_and(|row| row.active == node.id()).then_some(instance)
+        });
+        let instance = instance.await.ok()??;
+        let is_needed = queue.run(move |worker| worker.storage.needs_direct_upload(&first));
+        (is_needed.await.ok()? && self.capture(&instance).await.is_ok()).then_some(queue)
+    }
+
     /// Lets the boards of an instance fetch a given state. False: it is not in place here.
     pub(in crate::agent) async fn offer_by_bulk(
         &self,

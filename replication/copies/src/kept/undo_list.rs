@@ -60,7 +60,8 @@ pub struct UndoList {
     /// other board copies them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_takeovers: Vec<UndoState>,
-    /// The states that commands have made [from the history](crate::storage::history), oldest first.
+    /// The states that commands have made [from the history](crate::storage::history), or have uploaded into the volume.
+    /// Oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub moments: Vec<UndoState>,
     /// The epoch of the last run for which such a state was made or found unnecessary.

@@ -140,6 +140,8 @@ impl Storage {
     pub fn drop_history(&mut self) {
         self.catalog.log_hours = Some(0);
         self.maintain_history();
+        // After an error, they go with the store.
+        let _ = self.expire_moments(MOMENT_S, None);
         let instance = self.site.instance.clone();
         self.site.report(Input::HistoryTooLarge { instance, excess_percent: 100 });
     }
@@ -202,13 +204,23 @@ impl Storage {
         let updates = self.unexpired(list.states, (updates_max, kept_s), elapsed_s, base)?;
         let takeovers =
             self.unexpired(list.before_takeovers, (takeovers_max, kept_s), elapsed_s, base)?;
-        let moments = self.unexpired(list.moments, (MOMENTS_MAX, MOMENT_S), elapsed_s, base)?;
         self.change_undo_list(|list| {
             list.states = updates;
             list.before_takeovers = takeovers;
-            list.moments = moments;
             list.fault.take_if(|_| days == 0);
-        })
+        })?;
+        self.expire_moments(elapsed_s, base)
+    }
+
+    /// The same for the states that commands have made. It needs no setting of the service.
+    pub(super) fn expire_moments(
+        &mut self,
+        elapsed_s: u64,
+        base: Option<CheckpointId>,
+    ) -> Result<(), StorageError> {
+        let all = self.repaired_undo_list()?.moments;
+        let kept = self.unexpired(all, (MOMENTS_MAX, MOMENT_S), elapsed_s, base)?;
+        self.change_undo_list(|list| list.moments = kept)
     }
 
     /// Returns those of `all` that stay, with their new age. It drops the others.

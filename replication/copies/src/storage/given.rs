@@ -3,27 +3,30 @@
 use std::path::Path;
 use std::{fs, io};
 
+use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::chunk::ChunkSink as _;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::files::sync_folder;
 use hedgerow_volume::Error;
-use hedgerow_volume::parts::Source;
+use hedgerow_volume::parts::{Part, Source};
 use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::Slot;
 
 use crate::disk::lacks_space;
 use crate::error::StorageError;
+use crate::folder::links;
 use crate::in_place::states::BATCH_CHUNKS;
 use crate::kept::pins::Pin;
-use crate::kept::undo_list::SPACE_FACTOR;
+use crate::kept::undo_list::{SPACE_FACTOR, UNKNOWN};
 use crate::layout::{STATES, home};
 use crate::progress::Phase;
 use crate::state::ckpt;
 use crate::storage::Storage;
 use crate::uploads::in_place::{Name, space_of};
-use crate::uploads::{UploadError, put, require_space};
+use crate::uploads::{SPACE_PERCENT, UploadError, put, require_space};
 
 type Result<T, E = StorageError> = std::result::Result<T, E>;
 
@@ -64,6 +67,41 @@ impl Storage {
         }
         sync_folder(&to).and_then(|()| sync_folder(&from)).map_err(Error::from)?;
         self.in_place().before_keep().and_then(|()| self.in_place().end_doubt()).map(|()| true)
+    }
+
+    /// Whether only the difference of an upload with this first part fits beside the files of the service.
+    pub fn needs_direct_upload(&self, first: &Part) -> bool {
+        let needed = space_of(first).saturating_mul(SPACE_PERCENT) / 100;
+        self.site.is_live() && require_space(self.site.folder(), needed).is_err()
+    }
+
+    /// Keeps an upload as its difference to the head, which must be a state. No capture runs meanwhile, so a separate
+    /// upload is better where it fits. `in_use` is the state that the node may still need.
+    pub fn receive_directly(
+        &mut self,
+        id: CheckpointId,
+        source: &mut dyn Source,
+        in_use: Option<CheckpointId>,
+    ) -> Result<(), UploadError> {
+        let _meter = self.site.meter(Phase::Store);
+        let volume = self.volume()?;
+        let kept =
+            volume.receive(source, false, |_| Ok(())).and_then(|it| volume.keep_as(ckpt(id), &it));
+        match kept {
+            Ok(()) => Ok(self.list_as_moment(id, (UNKNOWN, Epoch(0), unix_now()), in_use)?),
+            Err(Error::Damaged(_)) if links::is_served(&self.site.service) => {
+                Err(UploadError::Changing)
+            }
+            Err(error @ Error::Damaged(_)) => {
+                // The next attempt then gets the damaged chunks, too.
+                self.in_place().doubt_head()?;
+                Err(error.into())
+            }
+            Err(error) => {
+                self.volume()?.collect()?;
+                Err(error.into())
+            }
+        }
     }
 
     /// Keeps the upload `id`, whose parts `source` gives.

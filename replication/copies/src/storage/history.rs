@@ -231,20 +231,22 @@ impl Storage {
         }
         tail.keep_as(ckpt(id), volume, guard.as_deref())?;
 
-        let (version, epoch) = (point.digest(), Epoch(point.end.state.epoch));
-        let state = UndoState {
-            id,
-            version,
-            revision: None,
-            epoch,
-            at: point.at,
-            age_s: 0,
-            is_empty: false,
-        };
+        let epoch = Epoch(point.end.state.epoch);
+        self.list_as_moment(id, (point.digest(), epoch, point.at), in_use).map(|()| id)
+    }
+
+    /// Lets a kept state stay for about an hour, although the node does not know it.
+    pub(super) fn list_as_moment(
+        &mut self,
+        id: CheckpointId,
+        (version, epoch, at): (Digest16, Epoch, u64),
+        in_use: Option<CheckpointId>,
+    ) -> Result<()> {
+        let state = UndoState { id, version, revision: None, epoch, at, age_s: 0, is_empty: false };
         if let Err(error) = self.change_undo_list(|list| list.moments.push(state)) {
             self.in_place().volume_index()?.drop_states(&[ckpt(id)])?;
             return Err(error);
         }
-        self.expire_undo_states(0, self.catalog.update_days, in_use).map(|()| id)
+        self.expire_moments(0, in_use)
     }
 }

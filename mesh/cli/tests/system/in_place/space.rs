@@ -143,6 +143,37 @@ fn a_stopped_service_and_its_copy_give_their_older_states_to_an_active_and_a_sta
 }
 
 #[test]
+fn a_restore_from_a_backup_needs_space_only_for_what_differs() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let (Some(cluster), outside) = (Cluster::of(boards, DEFAULT), temp_dir()) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &on_small_disk("notes"))]);
+    write(&cluster, 1, "head -c 70M /dev/urandom > data; echo kept > word; sync data word");
+    let saved = content(&live_folder(&cluster, 1));
+
+    let [backups, phrase] =
+        ["backups", "phrase"].map(|it| outside.path().join(it).display().to_string());
+    fs::write(&phrase, "a passphrase for a test").unwrap();
+    cluster.boards[0].json(&["backup", &backups, "--passphrase-file", &phrase]);
+    write(&cluster, 1, OVERWRITE);
+    let replaced = content(&live_folder(&cluster, 1));
+    cluster.boards[0].json(&[
+        "restore",
+        "notes",
+        "--from",
+        &backups,
+        "--yes",
+        "--passphrase-file",
+        &phrase,
+    ]);
+    assert!(content(&live_folder(&cluster, 1)) == saved);
+
+    // A copy of the replaced files does not fit either.
+    let kept = cluster.boards[0].states("notes")["before_takeovers"][0]["state"].clone();
+    assert!(exported(&cluster.boards[0], &["--at", kept.as_str().unwrap()]) == replaced);
+}
+
+#[test]
 fn older_states_give_way_to_an_update() {
     let Some(disk) = SmallDisk::ext4(160) else { return };
     let Some(cluster) = nearly_full_of_history(&disk) else { return };

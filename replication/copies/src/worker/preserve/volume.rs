@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | the data is small | a copy | keep the folder |
 //! | another state in place follows | a copy, see [`StoreWorker::select`] | keep the folder |
+//! | a restore follows, and no copy fits | the name of a new state | keep the folder |
 //! | anything else follows | the folder | get a copy if that fits |
 //! | the service was [removed](super::removal) | the folder | get hard links if they are wanted |
 
@@ -12,19 +13,22 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::tree::Root;
 
 use super::{move_aside, set_aside_unless_older};
 use crate::aside::{Aside, Entry, Why};
-use crate::disk::{RESERVE_BYTES, lacks_space};
+use crate::disk::{RESERVE_BYTES, is_nearly_full, lacks_space};
 use crate::error::{FolderError, StorageError};
 use crate::folder::identity::is_empty;
 use crate::folder::{EpochMarker, links};
 use crate::in_place::place::copy::Selection;
+use crate::kept::undo_list::{UNKNOWN, UndoState};
 use crate::progress::Phase;
 use crate::state::{State, ckpt, to_checkpoint_id};
 use crate::superseded::Superseded;
 use crate::trial::is_unpassed;
+use crate::uploads::random_id;
 use crate::worker::StoreWorker;
 
 /// A larger copy would keep a service down for too long.
@@ -210,7 +214,16 @@ impl StoreWorker {
             let mut why = why.clone();
             let what = self.select(&head, next, &mut why)?;
             let name = state.rsplit('/').next().unwrap_or(state);
-            match self.copy_aside(what, name, why) {
+            let is_restore = why.reason == Superseded::Restored.why().reason;
+            let copied = match (self.copy_aside(what, name, why.clone()), next) {
+                (Err(error @ FolderError::SetAside { .. }), Some(State::InPlace { root, .. }))
+                    if is_restore =>
+                {
+                    self.keep_replaced(root, name, why)?.then_some(()).ok_or(error)
+                }
+                (copied, _) => copied,
+            };
+            match copied {
                 Ok(()) => return Ok(self.storage.in_place().take_folder_back().map(|()| true)?),
                 // A rename also keeps what cannot be read.
                 Err(error) if error.is_loss() || !is_next_in_place => {}
@@ -219,6 +232,36 @@ impl StoreWorker {
         }
         self.storage.in_place().leave_live_folder()?;
         move_aside(self, &service, state, why)
+    }
+
+    /// Keeps the head as a state, which needs only the chunks that differ from `next`. The entry that is set aside names
+    /// that state. False: not even those chunks fit.
+    fn keep_replaced(
+        &mut self,
+        next: &Root,
+        name: &str,
+        mut why: Why,
+    ) -> Result<bool, FolderError> {
+        let (id, path) = (random_id(), self.site.service.clone());
+        let epoch = EpochMarker::read(&path)?.map(|mark| mark.epoch).unwrap_or_default();
+        if self.storage.catalog.update_days == 0 || is_nearly_full(self.site.folder()) {
+            return Ok(false);
+        }
+
+        let volume = self.storage.volume()?;
+        volume.keep(ckpt(id)).map_err(StorageError::from)?;
+        if !volume.undo_fits(next).map_err(StorageError::from)? {
+            volume.drop_states(&[ckpt(id)]).map_err(StorageError::from)?;
+            return Ok(false);
+        }
+
+        let (version, at) = (UNKNOWN, unix_now());
+        let state = UndoState { id, version, revision: None, epoch, at, age_s: 0, is_empty: false };
+        self.storage.change_undo_list(|list| list.before_takeovers.push(state))?;
+        why.about =
+            format!("no files, because their copy did not fit: the state {} has them", ckpt(id));
+        let written = Aside::of(&path).write(name, why, |to| std::fs::create_dir_all(to));
+        written.map(|()| true).map_err(|source| FolderError::SetAside { path, source })
     }
 
     /// Sets a copy of the selected files aside under `name`, unless they have no bytes. Fails if the copy does not fit.
