@@ -16,7 +16,6 @@ use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::names::ShortName;
 use crate::base::text::{Table, wrap};
-use crate::operations::backup::counted;
 
 /// Their names are in memory, so a larger state is not compared.
 const FILES_MAX: usize = 300_000;
@@ -144,11 +143,7 @@ impl Changes {
             }
             if let Some(more @ [_, ..]) = files.get(SHOWN_MAX..) {
                 let bytes = HumanBytes(more.iter().map(|it| it.bytes).sum()).to_string();
-                table.row(vec![
-                    format!("and {}", counted(more.len(), "more file")),
-                    bytes,
-                    effect.to_owned(),
-                ]);
+                table.row(vec![format!("and {} more", more.len()), bytes, effect.to_owned()]);
             }
         }
         match kinds.iter().any(|(_, files)| !files.is_empty()) {
