@@ -13,6 +13,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::tree::Root;
 
@@ -219,7 +220,7 @@ impl StoreWorker {
                 (Err(error @ FolderError::SetAside { .. }), Some(State::InPlace { root, .. }))
                     if is_restore =>
                 {
-                    self.keep_replaced(root, name, why)?.then_some(()).ok_or(error)
+                    self.keep_replaced(root, why)?.then_some(()).ok_or(error)
                 }
                 (copied, _) => copied,
             };
@@ -236,12 +237,7 @@ impl StoreWorker {
 
     /// Keeps the head as a state, which needs only the chunks that differ from `next`. The entry that is set aside names
     /// that state. False: not even those chunks fit.
-    fn keep_replaced(
-        &mut self,
-        next: &Root,
-        name: &str,
-        mut why: Why,
-    ) -> Result<bool, FolderError> {
+    fn keep_replaced(&mut self, next: &Root, mut why: Why) -> Result<bool, FolderError> {
         let (id, path) = (random_id(), self.site.service.clone());
         let epoch = EpochMarker::read(&path)?.map(|mark| mark.epoch).unwrap_or_default();
         if self.storage.catalog.update_days == 0 || is_nearly_full(self.site.folder()) {
@@ -260,7 +256,9 @@ impl StoreWorker {
         self.storage.change_undo_list(|list| list.before_takeovers.push(state))?;
         why.about =
             format!("no files, because their copy did not fit: the state {} has them", ckpt(id));
-        let written = Aside::of(&path).write(name, why, |to| std::fs::create_dir_all(to));
+        let make =
+            |to: &Path| Folder::open(to.parent().unwrap_or(to))?.create_folder("files", 0o700);
+        let written = Aside::of(&path).write("files", why, make);
         written.map(|()| true).map_err(|source| FolderError::SetAside { path, source })
     }
 
