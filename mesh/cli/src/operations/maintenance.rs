@@ -5,6 +5,7 @@ use hedgerow::orders::Error;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::service::order::Action;
+use hedgerow_core::state::holdings::PINNED_MAX;
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -121,7 +122,7 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<O
     if let Some(state) = made.checkpoint {
         let back = context.hint("; `{}` goes back to it", &format!("restore {name} --at {state}"));
         let sentence = format!(
-            "The checkpoint {state} of {name} is made, and is pinned only on its active{back}."
+            "The checkpoint {state} of {name} is made{back}. Only its active pins it, and keeps its last {PINNED_MAX} checkpoints."
         );
         return Ok(OrderResult { value: done, sentence });
     }
