@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hedgerow_copies::kept::undo_list::{UNDO_STATES_MAX, UndoState};
 use hedgerow_copies::storage::history::Period;
+use hedgerow_core::state::table::CheckpointId;
 use serde::{Deserialize, Serialize};
 
 use crate::remote::Channel;
@@ -37,6 +38,8 @@ pub(crate) struct Listing {
     pub(crate) states: Vec<UndoState>,
     /// The last data of earlier runs on that board, oldest first.
     pub(crate) before_takeovers: Vec<UndoState>,
+    /// Those of them that take the place of files that a restore had no space to set aside.
+    pub(crate) before_restores: Vec<CheckpointId>,
     /// Why the last update on that board has no state. The text is for users.
     pub(crate) fault: Option<String>,
     /// None: there was no recent update.

@@ -63,6 +63,9 @@ pub struct Why {
     /// Which state of the service the data is, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+    /// The kept state that has the data, if a copy did not fit. The entry then has no files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_state: Option<CheckpointId>,
 }
 
 /// One piece of data that is set aside.
@@ -101,7 +104,8 @@ struct Draft {
 
 impl Why {
     pub fn new(reason: &str, about: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), about: about.into(), belongs_to: None, origin: None }
+        let (reason, about) = (reason.to_owned(), about.into());
+        Self { reason, about, belongs_to: None, origin: None, kept_state: None }
     }
 }
 
@@ -117,6 +121,11 @@ impl Aside {
         let mut all = entries(&self.home);
         all.retain(|entry| entry.note.service == self.service);
         all
+    }
+
+    /// The states that stand for entries, see [`Why::kept_state`].
+    pub fn kept_states(&self) -> Vec<CheckpointId> {
+        self.entries().into_iter().filter_map(|entry| entry.note.why.kept_state).collect()
     }
 
     /// Moves `path` out of `from`. If it is on another disk, it goes to the folder that `holder` gives. If that fails too,

@@ -24,7 +24,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_sys::files::write_durably;
 
-use crate::aside;
+use crate::aside::{self, Aside};
 use crate::kept::old_logs::OldLogs;
 use crate::kept::pins::Pins;
 use crate::kept::undo_list::{DAYS_DEFAULT, FILE, SPARE, UndoList, WRITER, write_json};
@@ -61,6 +61,8 @@ pub enum Reason {
     BeforeUpdate,
     /// An operator has asked for this state.
     Checkpoint,
+    /// It takes the place of files that are set aside, because their copy did not fit before a restore.
+    BeforeRestore,
     /// The service has lost most of its files after this state, see [`emptied`].
     Emptied,
     /// A command or another board reads this state, see [`pins`].
@@ -156,13 +158,15 @@ impl Catalog {
         states: impl Iterator<Item = (CkptId, u64)>,
     ) -> Vec<Entry<CkptId>> {
         let undo_list = self.undo_list();
-        let full_state = self.full_state();
+        let (full_state, before_restores) = (self.full_state(), self.before_restores(&undo_list));
         let checkpoints =
             fs::read_to_string(home(self.site.folder()).join(CHECKPOINTS)).unwrap_or_default();
 
         let entry = |(data, bytes): (CkptId, u64)| {
             let id = to_checkpoint_id(data);
-            let (reason, expiry) = if let Some(undo) = undo_list.find(id) {
+            let (reason, expiry) = if before_restores.contains(&id) {
+                (Reason::BeforeRestore, Expiry::Released)
+            } else if let Some(undo) = undo_list.find(id) {
                 let is_update = undo_list.states.contains(undo);
                 let reason = if is_update { Reason::BeforeUpdate } else { Reason::BeforeTakeover };
                 (reason, Expiry::After(undo.time_left(self.update_days)))
@@ -187,8 +191,9 @@ impl Catalog {
             let is_older = reason != Reason::BeforeTakeover
                 && !self.bare_bases.contains(&id)
                 && all.range(id..).count() > NEWEST_KEPT;
-            let was_asked_for = matches!(reason, Reason::BeforeUpdate | Reason::Checkpoint)
-                || (is_older && self.history == History::Asked);
+            let was_asked_for =
+                matches!(reason, Reason::BeforeUpdate | Reason::Checkpoint | Reason::BeforeRestore)
+                    || (is_older && self.history == History::Asked);
             if was_asked_for {
                 losses::record(self.site.folder(), id, reason, is_full);
             }
@@ -221,6 +226,14 @@ impl Catalog {
 
     pub fn undo_list(&self) -> UndoList {
         UndoList::read(self.site.folder())
+    }
+
+    /// The states with [`Reason::BeforeRestore`]. `list` has them among those from before takeovers.
+    pub(crate) fn before_restores(&self, list: &UndoList) -> Vec<CheckpointId> {
+        if list.before_takeovers.is_empty() {
+            return Vec::new();
+        }
+        Aside::of(&self.site.service).kept_states()
     }
 
     /// True also if the catalog cannot be read.

@@ -38,8 +38,13 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
             kept if others.states.is_empty() && others.silent.is_empty() => before_updates(kept),
             kept => format!("{}\n{}", to_text(&others), before_updates(kept)),
         };
-        if !listed.before_takeovers.is_empty() {
-            tables = format!("{tables}\n{}", before_takeovers(&listed.before_takeovers));
+        for (heading, states) in [
+            ("BEFORE A TAKEOVER", &listed.before_takeovers),
+            ("BEFORE A RESTORE", &listed.before_restores),
+        ] {
+            if !states.is_empty() {
+                tables = format!("{tables}\n{}", left_behind(heading, states));
+            }
         }
         if !listed.history.is_empty() {
             tables = format!("{tables}\n{}", history(&listed.history));
@@ -81,8 +86,8 @@ fn before_updates(states: &[UndoStateView]) -> String {
     table.render()
 }
 
-fn before_takeovers(states: &[UndoStateView]) -> String {
-    let mut table = Table::new(&["BEFORE A TAKEOVER OR RESTORE", "KEPT SINCE", "BOARD"]);
+fn left_behind(heading: &str, states: &[UndoStateView]) -> String {
+    let mut table = Table::new(&[heading, "KEPT SINCE", "BOARD"]);
     for it in states {
         table.row(vec![it.state.clone(), at::local(it.at), it.boards.join("; ")]);
     }

@@ -6,6 +6,7 @@ pub(crate) mod view;
 
 use std::path::PathBuf;
 
+use hedgerow_copies::aside::Aside;
 use hedgerow_copies::kept::History;
 use hedgerow_copies::kept::undo_list::{DAY_S, DAYS_DEFAULT, UndoList, UndoState};
 use hedgerow_copies::offline::stored_bytes;
@@ -59,6 +60,7 @@ impl Client {
                 .extend(timeout(LIST_TIMEOUT / 2, checked).await.into_iter().flatten().flatten());
         }
 
+        let aside = Aside::of(&self.service_folder(&instance.to_string()));
         let service = instance.service;
         let revisions = RevisionStore::of(&self.home);
         on_thread(move || {
@@ -77,6 +79,7 @@ impl Client {
             Listing {
                 states,
                 before_takeovers,
+                before_restores: aside.kept_states(),
                 fault,
                 advice,
                 is_unreadable,

@@ -25,6 +25,7 @@ pub(super) fn record(store: &Path, id: CkptId, reason: Reason, is_full: bool) {
     let kind = match reason {
         Reason::BeforeUpdate => "undo",
         Reason::Checkpoint => "checkpoint",
+        Reason::BeforeRestore => "restore",
         _ => "older",
     };
     let cause = if is_full { "full" } else { "changed" };
@@ -50,6 +51,7 @@ pub fn recent_losses(store: &Path) -> Option<(String, bool)> {
             || UndoList::read(store).states.iter().any(|it| ckpt(it.id).to_string() == id);
         let state = match kind {
             "checkpoint" => (0, format!("checkpoint {id}")),
+            "restore" => (0, format!("state {id} from before a restore")),
             "undo" if is_back() => continue,
             "undo" => (1, format!("state {id} from before an update")),
             _ => (2, format!("older state {id}")),

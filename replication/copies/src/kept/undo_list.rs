@@ -57,7 +57,7 @@ pub struct UndoList {
     /// Why the last update on this board has no undo state. The text is for users.
     pub fault: Option<String>,
     /// The last data of runs on this board that another board has continued, oldest first. No rollback uses them, and no
-    /// other board copies them.
+    /// other board copies them. The states [from before restores](crate::kept::Reason::BeforeRestore) are here, too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_takeovers: Vec<UndoState>,
     /// The states that commands have made [from the history](crate::storage::history), or have uploaded into the volume.

@@ -193,8 +193,11 @@ impl Storage {
         self.catalog.update_days = days;
         let list = self.repaired_undo_list()?;
         let is_full = is_nearly_full(self.site.folder());
+        let before_restores = self.catalog.before_restores(&list);
+        let has_takeovers =
+            list.before_takeovers.iter().any(|it| !before_restores.contains(&it.id));
         let takeovers_max = if is_full { 0 } else { UNDO_STATES_MAX };
-        let updates_max = if is_full && list.before_takeovers.is_empty() {
+        let updates_max = if is_full && !has_takeovers {
             list.states.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX)
         } else {
             UNDO_STATES_MAX
@@ -231,6 +234,7 @@ impl Storage {
         elapsed_s: u64,
         base: Option<CheckpointId>,
     ) -> Result<Vec<UndoState>, StorageError> {
+        let before_restores = self.catalog.before_restores(&self.catalog.undo_list());
         let mut kept = Vec::new();
         for mut state in all.into_iter().rev() {
             state.age_s = state.age_s.saturating_add(elapsed_s);
@@ -240,7 +244,8 @@ impl Storage {
             }
 
             let is_read = self.catalog.pins.states().any(|id| id == state.id);
-            if is_read || (kept.len() < kept_max && state.age_s < kept_s) {
+            let is_set_aside = before_restores.contains(&state.id);
+            if is_read || is_set_aside || (kept.len() < kept_max && state.age_s < kept_s) {
                 kept.insert(0, state);
             } else if Some(state.id) != base && is_in_place {
                 self.volume()?.drop_states(&[ckpt(state.id)])?;

@@ -9,7 +9,7 @@ use hedgerow_volume::state::View as _;
 use hedgerow_volume::volume::Slot;
 
 use super::*;
-use crate::aside::{Entry, Why, entries};
+use crate::aside::{Aside, Entry, Why, entries};
 use crate::damage::Replay;
 use crate::folder::run_note::RunNote;
 use crate::folder::{EpochMarker, links};
@@ -392,6 +392,26 @@ async fn a_run_gets_no_last_state_only_if_the_successor_has_begun_with_its_files
         let list = on(&board.queue, |worker| worker.storage.catalog.undo_list()).await;
         assert_eq!(list.before_takeovers.len(), kept);
     }
+}
+
+#[tokio::test]
+async fn a_state_that_stands_for_files_set_aside_expires_only_after_their_entry() {
+    let board = Board::after_run(SMALL).await;
+    on(&board.queue, |worker| {
+        worker.keep_last_run(Epoch(5), false);
+        let [state] = worker.storage.catalog.undo_list().before_takeovers[..] else { panic!() };
+        let why = Why { kept_state: Some(state.id), ..Why::new("restored", "") };
+        let aside = Aside::of(&worker.site.service);
+        aside.write("files", why, |to| fs::create_dir(to)).unwrap();
+
+        worker.storage.expire_undo_states(8 * DAY_S, 7, None).unwrap();
+        assert!(worker.storage.state(state.id).is_ok());
+
+        aside.entries().iter().for_each(|entry| entry.remove().unwrap());
+        worker.storage.expire_undo_states(0, 7, None).unwrap();
+        assert!(worker.storage.state(state.id).is_err());
+    })
+    .await;
 }
 
 #[tokio::test]

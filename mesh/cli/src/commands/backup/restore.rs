@@ -134,7 +134,11 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
             String::new()
         }
     };
-    context.show(&done, |done| done.to_text(context, &place))?;
+    let way_back = match &done.replaced[..] {
+        [] => None,
+        replaced => Some(states::way_back(context, replaced).await),
+    };
+    context.show(&done, |done| done.to_text(&place, way_back.as_deref()))?;
     let lines = failure_lines(&done.failed);
     let advice = if args.to.is_none() { RETRY } else { "" };
     let message = format!("these services were not restored:{lines}{advice}");
@@ -257,7 +261,7 @@ impl RestoreArgs {
 }
 
 impl Done {
-    fn to_text(&self, context: &Context, place: &str) -> String {
+    fn to_text(&self, place: &str, way_back: Option<&str>) -> String {
         let of = self.services.iter().max_by_key(|it| it.at);
         let of = of.map(|it| format!(" from the backup {} of {}", it.backup, states::local(it.at)));
         let count = counted(self.services.len() - self.skipped.len(), "service");
@@ -265,8 +269,8 @@ impl Done {
         if !self.skipped.is_empty() {
             text += &format!(" Skipped {}.", self.skipped.join(", "));
         }
-        if !self.replaced.is_empty() {
-            text += &format!(" {}", states::way_back(context, &self.replaced));
+        if let Some(way_back) = way_back {
+            text += &format!(" {way_back}");
         }
         text::wrap(&text, 2)
     }

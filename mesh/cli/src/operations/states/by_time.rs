@@ -47,7 +47,8 @@ impl Target {
     ) -> Self {
         let has_id = |it: &&UndoStateView| parse(&it.state) == Some(id);
         let kept = listed.and_then(|it| it.before_updates.iter().find(has_id));
-        let left_behind = listed.and_then(|it| it.before_takeovers.iter().find(has_id));
+        let left_behind =
+            listed.and_then(|it| it.undo_states().find(has_id)).filter(|_| kept.is_none());
         let is_on_active = stored.is_none_or(|it| it.board_role() == BoardRole::Active);
         Self {
             id,

@@ -1,6 +1,6 @@
 //! `restore`: starts a service again from an older state.
 
-use hedgerow::control::schema::ExtendedStatesView;
+use hedgerow::control::schema::{ExtendedStatesView, UndoStateView};
 use hedgerow_copies::state::ckpt;
 use serde::Serialize;
 
@@ -68,9 +68,8 @@ impl Restore {
         let (listed, state) = (listed.ok(), ckpt(id).to_string());
         let complete = listed.as_ref().filter(|listed| listed.silent.is_empty());
         let stored = complete.and_then(|it| it.states.iter().find(|it| it.state == state));
-        let mut kept =
-            listed.iter().flat_map(|it| it.before_updates.iter().chain(&it.before_takeovers));
-        if id.is_given() && stored.is_none() && kept.all(|it| it.state != state) {
+        let is_kept = listed.iter().flat_map(|it| it.undo_states()).any(|it| it.state == state);
+        if id.is_given() && stored.is_none() && !is_kept {
             // The master would accept the order, and the service would wait for an upload.
             let list = context.command(&format!("states {name}"));
             let message = format!("no board has the state {state} of {name}. `{list}` lists them");
@@ -111,19 +110,33 @@ impl Restore {
             context.hint("To undo this, run `{}`. ", &command)
         });
 
-        let way_back = way_back(context, std::slice::from_ref(&object));
+        let way_back = way_back(context, std::slice::from_ref(&object)).await;
         let sentence = format!("{name} runs again from state {state}{of}. {undo}{way_back}");
         Ok(OrderResult { value: Restored { done: "restored", object, state, at }, sentence })
     }
 }
 
 /// Says how to get back the files that a restore of these services has replaced.
-pub(crate) fn way_back(context: &Context, services: &[String]) -> String {
+pub(crate) async fn way_back(context: &Context, services: &[String]) -> String {
     let filter = if let [name] = services { format!(" {name}") } else { String::new() };
-    format!(
+    let mut text = format!(
         "The files that {} had until now are set aside{}{}.",
         services.join(", "),
         context.hint(": `{}` shows their folder", &format!("prune --dry-run{filter}")),
         context.hint(". To get them back, stop the service, and use `{}` on that board", "cp -a")
-    )
+    );
+
+    for name in services.iter().filter_map(|it| it.parse::<ShortName>().ok()) {
+        let Ok(listed) = ask(context, &name).await else { continue };
+        let Some(UndoStateView { state, at, .. }) = listed.before_restores.first() else {
+            continue;
+        };
+        text += &format!(
+            " But the restore of {name} at {} had no space for such a copy. The state {state} has those files, and a \
+             full disk can remove it{}.",
+            at::local(*at),
+            context.hint(": `{}` saves them", &format!("export {name} FILE.tar --at {state}"))
+        );
+    }
+    text
 }

@@ -123,7 +123,7 @@ async fn restore_all(
             SavedState::open(&repository, &chosen.copy, item)?;
         }
         restore::service(context, &orders, &repository, (chosen, false), &revocations).await?;
-        let (time, way_back) = (local(chosen.at), way_back(context, &names));
+        let (time, way_back) = (local(chosen.at), way_back(context, &names).await);
         Ok(plain(format!("{} is restored from the backup of {time}. {way_back}", chosen.name)))
     };
     order.give(restore).await

@@ -155,22 +155,23 @@ fn a_restore_from_a_backup_needs_space_only_for_what_differs() {
         ["backups", "phrase"].map(|it| outside.path().join(it).display().to_string());
     fs::write(&phrase, "a passphrase for a test").unwrap();
     cluster.boards[0].json(&["backup", &backups, "--passphrase-file", &phrase]);
-    write(&cluster, 1, OVERWRITE);
+    write(&cluster, 1, &format!("head -c 10M /dev/urandom > clip; sync clip; {OVERWRITE}"));
     let replaced = content(&live_folder(&cluster, 1));
-    cluster.boards[0].json(&[
-        "restore",
-        "notes",
-        "--from",
-        &backups,
-        "--yes",
-        "--passphrase-file",
-        &phrase,
-    ]);
+    let restore = ["restore", "notes", "--from", &backups, "--yes", "--passphrase-file", &phrase];
+    let said = cluster.boards[0].text(&restore).out;
     assert!(content(&live_folder(&cluster, 1)) == saved);
 
     // A copy of the replaced files does not fit either.
-    let kept = cluster.boards[0].states("notes")["before_takeovers"][0]["state"].clone();
-    assert!(exported(&cluster.boards[0], &["--at", kept.as_str().unwrap()]) == replaced);
+    let kept = cluster.boards[0].states("notes")["before_restores"][0]["state"].clone();
+    let kept = kept.as_str().unwrap();
+    assert!(said.contains(kept), "{said}");
+    assert!(exported(&cluster.boards[0], &["--at", kept]) == replaced);
+
+    write(&cluster, 1, "head -c 160M /dev/urandom > filler || true; rm filler; sync .");
+    until("the loss is reported", || {
+        let problems = cluster.boards[1].status().unwrap()["problems"].to_string();
+        problems.contains(&format!("{kept} from before a restore"))
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The states from before updates and takeovers in the answer of `states`.
+//! The states from before updates, takeovers and restores in the answer of `states`.
 
 use std::cmp::Reverse;
 use std::ops::Deref;
@@ -35,6 +35,9 @@ pub struct ExtendedStatesView {
     /// The last data of former actives, with the writes that had not reached their standbys. Newest first.
     #[serde(default)]
     pub before_takeovers: Vec<UndoStateView>,
+    /// The data that restores have replaced, where its copy did not fit. Newest first.
+    #[serde(default)]
+    pub before_restores: Vec<UndoStateView>,
     /// The space that states take besides the present files: the larger value of active and standby. None: unknown.
     #[serde(default)]
     pub stored_bytes: Option<u64>,
@@ -102,6 +105,14 @@ pub struct UndoStateView {
     pub boards: Vec<String>,
 }
 
+impl ExtendedStatesView {
+    /// The states from before updates, takeovers and restores.
+    #[doc(hidden)]
+    pub fn undo_states(&self) -> impl Iterator<Item = &UndoStateView> {
+        self.before_updates.iter().chain(&self.before_takeovers).chain(&self.before_restores)
+    }
+}
+
 impl Deref for ExtendedStatesView {
     type Target = StatesView;
 
@@ -134,20 +145,21 @@ impl Client {
         let Reply::States(base) = reply else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
 
-        let (mut updates, mut takeovers, mut history) = (Vec::new(), Vec::new(), Vec::new());
-        for ((_, board), listing) in boards.iter().zip(listings) {
-            let listing = listing.unwrap_or_default();
-            history.extend(periods_of(&listing.periods, board, true));
-            updates.extend(listing.states.into_iter().map(|it| (it, board)));
-            takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
-        }
+        let [mut updates, mut takeovers, mut restores] = [(); 3].map(|()| Vec::new());
+        let mut history = Vec::new();
         // A former active may have no role any more.
-        for ((_, board), listing) in others.iter().zip(other_listings) {
+        let with_role = boards.iter().zip(listings).map(|it| (it, true));
+        let without_role = others.iter().zip(other_listings).map(|it| (it, false));
+        for (((_, board), listing), has_role) in with_role.chain(without_role) {
             let listing = listing.unwrap_or_default();
-            history.extend(periods_of(&listing.periods, board, false));
-            takeovers.extend(listing.before_takeovers.into_iter().map(|it| (it, board)));
+            history.extend(periods_of(&listing.periods, board, has_role));
+            updates.extend(listing.states.into_iter().filter(|_| has_role).map(|it| (it, board)));
+            for state in listing.before_takeovers {
+                let is_restore = listing.before_restores.contains(&state.id);
+                let list = if is_restore { &mut restores } else { &mut takeovers };
+                list.push((state, board));
+            }
         }
-        let (before_updates, before_takeovers) = (views_of(updates), views_of(takeovers));
 
         // A period within another one tells nothing new.
         history.sort_by_key(|it| (Reverse(it.to.unwrap_or(u64::MAX)), it.from));
@@ -156,8 +168,9 @@ impl Client {
         let rewinds = self.query(move |_, node| rewinds_of(node, &name)).await?;
         Ok(ExtendedStatesView {
             base,
-            before_updates,
-            before_takeovers,
+            before_updates: views_of(updates),
+            before_takeovers: views_of(takeovers),
+            before_restores: views_of(restores),
             stored_bytes,
             rewinds,
             history,

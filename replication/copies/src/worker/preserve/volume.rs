@@ -236,11 +236,11 @@ impl StoreWorker {
     }
 
     /// Keeps the head as a state, which needs only the chunks that differ from `next`. The entry that is set aside names
-    /// that state. False: not even those chunks fit.
+    /// that state, and keeps it from expiring. False: not even those chunks fit.
     fn keep_replaced(&mut self, next: &Root, mut why: Why) -> Result<bool, FolderError> {
         let (id, path) = (random_id(), self.site.service.clone());
         let epoch = EpochMarker::read(&path)?.map(|mark| mark.epoch).unwrap_or_default();
-        if self.storage.catalog.update_days == 0 || is_nearly_full(self.site.folder()) {
+        if is_nearly_full(self.site.folder()) {
             return Ok(false);
         }
 
@@ -256,6 +256,7 @@ impl StoreWorker {
         self.storage.change_undo_list(|list| list.before_takeovers.push(state))?;
         why.about =
             format!("no files, because their copy did not fit: the state {} has them", ckpt(id));
+        why.kept_state = Some(id);
         let make =
             |to: &Path| Folder::open(to.parent().unwrap_or(to))?.create_folder("files", 0o700);
         let written = Aside::of(&path).write("files", why, make);
