@@ -36,6 +36,9 @@ fn tip(error: &Error) -> Option<&'static str> {
         (_, ErrorKind::InvalidSubcommand) if std::env::args_os().any(|it| it == "compose") => {
             compose::tip(&command)
         }
+        (_, ErrorKind::InvalidSubcommand) if std::env::args_os().any(|it| it == "volume") => {
+            "volumes belong to their service: `hedgerow volume ls` lists them, and `hedgerow prune` removes unused ones"
+        }
         ("ls" | "list", ErrorKind::InvalidSubcommand) => {
             "`hedgerow ps` lists the services, and `hedgerow nodes` lists the boards"
         }
@@ -49,9 +52,6 @@ fn tip(error: &Error) -> Option<&'static str> {
         }
         ("image" | "images" | "rmi" | "system", _) => {
             "`hedgerow show SERVICE` names the images of a service, and `hedgerow prune` removes unused ones"
-        }
-        ("volume", _) => {
-            "volumes belong to their service: `hedgerow compose config --volumes` lists them, and `hedgerow prune` removes unused ones"
         }
         ("rollback", ErrorKind::UnknownArgument) if matches!(&*argument, "-y" | "--yes") => {
             "leave it out: `rollback` asks no question"

@@ -46,7 +46,7 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
         (&["compose", "stop", "-t", "5"], "`stop_grace_period`"),
         (&["inspect", "shop"], "`hedgerow why"),
         (&["image", "prune"], "prune`"),
-        (&["volume", "ls"], "--volumes`"),
+        (&["volume", "rm", "data"], "`hedgerow volume ls`"),
         (&["rollback", "shop", "--yes"], "no question"),
         (&["config"], "`hedgerow show`"),
         (&["restore", "/mnt/usb", "shop"], "--from DIR"),
