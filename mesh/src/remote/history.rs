@@ -1,6 +1,6 @@
 //! The remote task `UseHistory`. Its details are a [`Request`].
 
-use hedgerow_copies::storage::history::Point;
+use hedgerow_copies::storage::seconds::Point;
 use serde::{Deserialize, Serialize};
 
 /// What a board does with its [history](hedgerow_copies::storage::history) of an instance.

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use hedgerow_copies::kept::undo_list::{UNDO_STATES_MAX, UndoState};
-use hedgerow_copies::storage::history::Period;
+use hedgerow_copies::storage::seconds::Period;
 use hedgerow_core::state::table::CheckpointId;
 use serde::{Deserialize, Serialize};
 

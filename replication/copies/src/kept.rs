@@ -4,11 +4,11 @@
 //! each kind.
 //! [`give_way`](crate::storage::give_way) decides what goes when a disk lacks space.
 
+pub(crate) mod chains;
 pub mod emptied;
 pub mod losses;
 pub(crate) mod old_logs;
 pub mod pins;
-pub(crate) mod runs;
 pub mod undo_list;
 
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ pub struct Entry<T> {
 /// Why data is kept. If a copy needs the space of its own states, the first reason gives way first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
-    /// It is one of the last states, an hourly or a daily one, or the base of a [run](runs).
+    /// It is one of the last states, an hourly or a daily one, or the base of a [chain](chains).
     History,
     /// It has writes that the next active may lack, see [`last_run`](crate::worker::last_run).
     BeforeTakeover,
@@ -123,7 +123,7 @@ pub struct Catalog {
     /// See [`log_hours_of`]. None: unknown.
     pub log_hours: Option<u16>,
     pub(crate) old_logs: OldLogs,
-    /// The states that stay only as the bases of runs. The node has forgotten them.
+    /// The states that stay only as the bases of chains. The node has forgotten them.
     pub(crate) bare_bases: BTreeSet<CkptId>,
     /// For how many days undo states are kept.
     pub(crate) update_days: u16,
@@ -205,7 +205,7 @@ impl Catalog {
         let listed = list.all().count();
         list.states.retain(|state| !lost.contains(&ckpt(state.id)));
         list.before_takeovers.retain(|state| !lost.contains(&ckpt(state.id)));
-        list.moments.retain(|state| !lost.contains(&ckpt(state.id)));
+        list.temporary.retain(|state| !lost.contains(&ckpt(state.id)));
         if list.all().count() < listed {
             let _ = [SPARE, FILE]
                 .iter()

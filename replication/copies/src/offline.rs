@@ -59,9 +59,9 @@ impl Stored {
             Err(StoreError::Io { source, .. }) => return Err(Unreadable::Folder { path, source }),
             opened => opened?,
         };
-        let UndoList { before_takeovers, moments, .. } = UndoList::read(store);
+        let UndoList { before_takeovers, temporary, .. } = UndoList::read(store);
         let made_later =
-            before_takeovers.iter().chain(&moments).map(|state| ckpt(state.id)).collect();
+            before_takeovers.iter().chain(&temporary).map(|state| ckpt(state.id)).collect();
         let (volume, log_folder) = (open_volume(store, service)?, LogFolder::in_store(store));
         Ok(Some(Self { store: manifests, volume, made_later, log_folder }))
     }

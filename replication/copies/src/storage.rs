@@ -9,6 +9,7 @@ pub mod give_way;
 mod given;
 pub mod history;
 pub mod scrub;
+pub mod seconds;
 mod size;
 mod start;
 mod undo_states;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hedgerow_copies::kept::History;
 use hedgerow_copies::kept::undo_list::DAY_S;
-use hedgerow_copies::storage::history::Point;
+use hedgerow_copies::storage::seconds::Point;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Command;
 use hedgerow_core::service::order::Instance;
@@ -49,12 +49,12 @@ impl Client {
             running.retain(|_, task| !task.is_finished());
             running
                 .entry(instance.clone())
-                .or_insert_with(|| spawn(self.clone().begin_run(instance)));
+                .or_insert_with(|| spawn(self.clone().begin_chain(instance)));
         }
     }
 
     /// After a failure, the feed asks again.
-    async fn begin_run(self, instance: Instance) -> Result<()> {
+    async fn begin_chain(self, instance: Instance) -> Result<()> {
         let of = instance.clone();
         let state = self.query(move |services, node| {
             let (spec, _) = node.ordered(&of)?;
@@ -66,7 +66,7 @@ impl Client {
         });
         let Some((state, queue)) = state.await.map_err(failed)? else { return Ok(()) };
 
-        if queue.run(move |worker| worker.storage.can_begin_run(&state)).await.map_err(failed)? {
+        if queue.run(move |worker| worker.storage.can_begin_chain(&state)).await.map_err(failed)? {
             self.answer(Command::Capture(instance)).await.map_err(failed)?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use hedgerow_copies::storage::history::Point;
+use hedgerow_copies::storage::seconds::Point;
 use hedgerow_core::interface::io::NodeView;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;

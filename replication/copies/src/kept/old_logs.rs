@@ -14,7 +14,7 @@ use hedgerow_replication::log::times::{Outline, outline};
 use hedgerow_replication::log::{self, LogError};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::runs::Segment;
+use super::chains::Segment;
 use crate::layout::LogFolder;
 
 /// The extended attribute with the outline of a segment. Without it, each start of the agent would read all of the log.

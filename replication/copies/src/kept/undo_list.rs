@@ -60,10 +60,10 @@ pub struct UndoList {
     /// other board copies them. The states [from before restores](crate::kept::Reason::BeforeRestore) are here, too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_takeovers: Vec<UndoState>,
-    /// The states that commands have made [from the history](crate::storage::history), or have uploaded into the volume.
+    /// The states that commands have made [from the history](crate::storage::seconds), or have uploaded into the volume.
     /// Oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub moments: Vec<UndoState>,
+    pub temporary: Vec<UndoState>,
     /// The epoch of the last run for which such a state was made or found unnecessary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_run: Option<Epoch>,
@@ -110,7 +110,7 @@ impl UndoList {
 
     /// The states of all kinds.
     pub(crate) fn all(&self) -> impl Iterator<Item = &UndoState> {
-        self.states.iter().chain(&self.before_takeovers).chain(&self.moments)
+        self.states.iter().chain(&self.before_takeovers).chain(&self.temporary)
     }
 
     pub fn find(&self, id: CheckpointId) -> Option<&UndoState> {

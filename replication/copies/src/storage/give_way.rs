@@ -46,9 +46,9 @@ const WORTHWHILE_BYTES: u64 = 32 << 20;
 /// A history may always take one part in so many of the space that would be free without it.
 const SHARE_DIVISOR: u64 = 4;
 /// So many states that commands have made from the history stay. A command needs its state only until it ends.
-const MOMENTS_MAX: usize = 4;
+const TEMPORARY_STATES_MAX: usize = 4;
 /// Ages advance once an hour, so such a state stays for at least one hour.
-const MOMENT_S: u64 = 2 * 3600;
+const TEMPORARY_FOR_S: u64 = 2 * 3600;
 /// The node needs a moment to drop states.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Limbo can have millions of files. So the pause after a check is this many times as long as the check.
@@ -124,7 +124,7 @@ impl Storage {
 
     /// Asks the node to drop all of the default history. Returns whether there may be any.
     pub(crate) fn drop_default_history(&mut self) -> Result<bool, StorageError> {
-        let had_runs = self.drop_oldest_runs(u64::MAX)?;
+        let had_chains = self.drop_oldest_chains(u64::MAX)?;
         let has_any =
             self.catalog.history == History::Unasked && self.stored_states()?.len() > NEWEST_KEPT;
         if has_any {
@@ -133,7 +133,7 @@ impl Storage {
                 excess_percent: 100,
             });
         }
-        Ok(has_any || had_runs)
+        Ok(has_any || had_chains)
     }
 
     /// Gives up all history of a service that has left this board.
@@ -141,7 +141,7 @@ impl Storage {
         self.catalog.log_hours = Some(0);
         self.maintain_history();
         // After an error, they go with the store.
-        let _ = self.expire_moments(MOMENT_S, None);
+        let _ = self.expire_temporary_states(TEMPORARY_FOR_S, None);
         let instance = self.site.instance.clone();
         self.site.report(Input::HistoryTooLarge { instance, excess_percent: 100 });
     }
@@ -160,8 +160,8 @@ impl Storage {
             return Ok(0);
         }
 
-        let runs = self.trim_history()?;
-        let log_bytes: u64 = runs.iter().map(|run| run.disk_bytes).sum();
+        let chains = self.trim_history()?;
+        let log_bytes: u64 = chains.iter().map(|chain| chain.disk_bytes).sum();
         let space = self.in_place().volume_index()?.space()?;
         let held = log_bytes + space.limbo_bytes + space.pack_bytes;
         let excess = excess_bytes(held, space.free_bytes).min(lacking);
@@ -171,14 +171,14 @@ impl Storage {
 
         // Daily states are older than any log. One of the older states may be the base of the row, which stays.
         let is_default = self.catalog.history == History::Unasked;
-        let first_base = runs.first().map(|run| run.base);
+        let first_base = chains.first().map(|chain| chain.base);
         let older = self.in_place().kept_ids()?.into_iter().filter(|id| Some(*id) < first_base);
         let older = self.catalog.entries(older.filter(|id| id.epoch != 0).map(|id| (id, 0)));
         if is_default && older.iter().filter(|it| it.reason == Reason::History).count() > 1 {
             return Ok(1);
         }
 
-        let has_dropped = self.drop_oldest_runs(space.free_bytes + excess)?;
+        let has_dropped = self.drop_oldest_chains(space.free_bytes + excess)?;
         Ok(if has_dropped || !is_default { 0 } else { (100 * excess).div_ceil(held) as u8 })
     }
 
@@ -212,18 +212,18 @@ impl Storage {
             list.before_takeovers = takeovers;
             list.fault.take_if(|_| days == 0);
         })?;
-        self.expire_moments(elapsed_s, base)
+        self.expire_temporary_states(elapsed_s, base)
     }
 
     /// The same for the states that commands have made. It needs no setting of the service.
-    pub(super) fn expire_moments(
+    pub(super) fn expire_temporary_states(
         &mut self,
         elapsed_s: u64,
         base: Option<CheckpointId>,
     ) -> Result<(), StorageError> {
-        let all = self.repaired_undo_list()?.moments;
-        let kept = self.unexpired(all, (MOMENTS_MAX, MOMENT_S), elapsed_s, base)?;
-        self.change_undo_list(|list| list.moments = kept)
+        let all = self.repaired_undo_list()?.temporary;
+        let kept = self.unexpired(all, (TEMPORARY_STATES_MAX, TEMPORARY_FOR_S), elapsed_s, base)?;
+        self.change_undo_list(|list| list.temporary = kept)
     }
 
     /// Returns those of `all` that stay, with their new age. It drops the others.

@@ -88,7 +88,7 @@ impl Storage {
         let kept =
             volume.receive(source, false, |_| Ok(())).and_then(|it| volume.keep_as(ckpt(id), &it));
         match kept {
-            Ok(()) => Ok(self.list_as_moment(id, (UNKNOWN, Epoch(0), unix_now()), in_use)?),
+            Ok(()) => Ok(self.list_as_temporary(id, (UNKNOWN, Epoch(0), unix_now()), in_use)?),
             Err(Error::Damaged(_)) if links::is_served(&self.site.service) => {
                 Err(UploadError::Changing)
             }

@@ -6,7 +6,7 @@
 
 use hedgerow::control::schema::{BoardRole, ExtendedStatesView, RewindView, UndoStateView};
 use hedgerow_copies::state::{ckpt, to_checkpoint_id};
-use hedgerow_copies::storage::history::Point;
+use hedgerow_copies::storage::seconds::Point;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::StateView;
 use hedgerow_core::state::table::CheckpointId;

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use futures::future::join_all;
 use hedgerow_copies::kept::undo_list::UndoState;
 use hedgerow_copies::state::ckpt;
-use hedgerow_copies::storage::history::Period;
+use hedgerow_copies::storage::seconds::Period;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
@@ -194,7 +194,7 @@ fn views_of(mut copies: Vec<(UndoState, &String)>) -> Vec<UndoStateView> {
 fn periods_of(periods: &[Period], board: &str, has_role: bool) -> Vec<PeriodView> {
     let view = |it: &Period| {
         let to = Some(it.to).filter(|_| !(it.is_open && has_role));
-        let changes = it.runs.iter().map(|&(from, to, bytes)| ChangeView { from, to, bytes });
+        let changes = it.chains.iter().map(|&(from, to, bytes)| ChangeView { from, to, bytes });
         PeriodView { from: it.from, to, board: board.to_owned(), changes: changes.collect() }
     };
     periods.iter().map(view).collect()

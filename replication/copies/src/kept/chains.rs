@@ -1,7 +1,7 @@
-//! Divides the [old logs](super::old_logs) into runs, and decides which of them stay.
+//! Divides the [old logs](super::old_logs) into chains, and decides which of them stay.
 //!
-//! A *run* is a kept state, its *base*, with the unbroken log after it. So each second of a run can be restored. The order
-//! of runs is that of their states, whatever the clock has said.
+//! A *chain* is a kept state, its *base*, with the unbroken log after it. So each second of a chain can be restored. The order
+//! of chains is that of their states, whatever the clock has said.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::log::times::Outline;
 
 const HOUR: u64 = 3600;
-/// A restore replays one run, so a longer log begins another one if it can.
-const RUN_BYTES: u64 = 128 << 20;
-/// In a very long log, a run may have this fraction of it. That limits the number of states.
+/// A restore replays one chain, so a longer log begins another one if it can.
+const CHAIN_BYTES: u64 = 128 << 20;
+/// In a very long log, a chain may have this fraction of it. That limits the number of states.
 const LONG_LOG_DIVISOR: u64 = 24;
-/// Bulk data breaks the log once a second, and each run keeps a state.
-const RUNS_MAX: usize = 64;
-/// So many of the newest runs stay, however short they are.
-const NEWEST_RUNS: usize = 8;
+/// Bulk data breaks the log once a second, and each chain keeps a state.
+const CHAINS_MAX: usize = 64;
+/// So many of the newest chains stay, however short they are.
+const NEWEST_CHAINS: usize = 8;
 
 /// One file of the log.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Segment {
 
 /// A kept state, and the unbroken log after it. Times are unix seconds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Run {
+pub(crate) struct Chain {
     pub(crate) base: CkptId,
     /// The base has no change of this second or a later one.
     pub(crate) from: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Run {
     pub(crate) is_open: bool,
 }
 
-impl Run {
+impl Chain {
     fn add(&mut self, segment: &Segment) {
         let Segment { id, outline, disk_bytes, is_open } = *segment;
         self.segments.push(id);
@@ -55,12 +55,12 @@ impl Run {
     }
 }
 
-/// The runs, oldest first. `states` has the time at which each kept state was stored.
-pub(crate) fn divide(segments: &[Segment], states: &BTreeMap<CkptId, u64>) -> Vec<Run> {
+/// The chains, oldest first. `states` has the time at which each kept state was stored.
+pub(crate) fn divide(segments: &[Segment], states: &BTreeMap<CkptId, u64>) -> Vec<Chain> {
     let all_bytes: u64 = segments.iter().map(|it| it.outline.bytes).sum();
-    let bytes_max = RUN_BYTES.max(all_bytes / LONG_LOG_DIVISOR);
+    let bytes_max = CHAIN_BYTES.max(all_bytes / LONG_LOG_DIVISOR);
 
-    let mut runs = Vec::<Run>::new();
+    let mut chains = Vec::<Chain>::new();
     for segment in segments {
         let first = segment.outline.times.map(|(first, _)| first);
         if first.is_none() && segment.outline.next.is_none() && !segment.is_open {
@@ -68,50 +68,51 @@ pub(crate) fn divide(segments: &[Segment], states: &BTreeMap<CkptId, u64>) -> Ve
             continue;
         }
 
-        let is_complete = |run: &Run| {
-            run.record_bytes >= bytes_max
-                || first.is_some_and(|first| first / HOUR != run.from / HOUR)
+        let is_complete = |chain: &Chain| {
+            chain.record_bytes >= bytes_max
+                || first.is_some_and(|first| first / HOUR != chain.from / HOUR)
         };
-        let continued = runs.last_mut().filter(|run| run.next == Some(segment.id));
+        let continued = chains.last_mut().filter(|chain| chain.next == Some(segment.id));
         match (continued, states.get(&segment.id)) {
-            (Some(run), state) if state.is_none() || !is_complete(run) => run.add(segment),
+            (Some(chain), state) if state.is_none() || !is_complete(chain) => chain.add(segment),
             (_, Some(&stored_at)) => {
                 // A state reaches the standby later than the first changes after it.
                 let from = first.map_or(stored_at, |first| stored_at.min(first + 1));
-                let mut run = Run { base: segment.id, from, to: from, ..Run::default() };
-                run.add(segment);
-                runs.push(run);
+                let mut chain = Chain { base: segment.id, from, to: from, ..Chain::default() };
+                chain.add(segment);
+                chains.push(chain);
             }
             (_, None) => {}
         }
     }
-    runs
+    chains
 }
 
-/// Keeps the runs of the last `hours` hours with changes, and of the present one. So a clock that jumps costs one hour.
+/// Keeps the chains of the last `hours` hours with changes, and of the present one. So a clock that jumps costs one hour.
 /// If they are too many, the shortest ones go.
-pub(crate) fn thin(runs: &mut Vec<Run>, hours: u16) {
+pub(crate) fn thin(chains: &mut Vec<Chain>, hours: u16) {
     let mut seen = BTreeSet::new();
-    let is_too_old = |run: &Run| seen.insert(run.to / HOUR) && seen.len() > usize::from(hours) + 1;
-    if let Some(newest_old) = runs.iter().rposition(is_too_old) {
-        runs.drain(..=newest_old);
+    let is_too_old =
+        |chain: &Chain| seen.insert(chain.to / HOUR) && seen.len() > usize::from(hours) + 1;
+    if let Some(newest_old) = chains.iter().rposition(is_too_old) {
+        chains.drain(..=newest_old);
     }
 
-    while runs.len() > RUNS_MAX {
-        // The time of a dropped run counts for the one before it, so those that stay are evenly spaced.
-        let seconds = |index: &usize| runs[index + 1].from.saturating_sub(runs[*index].from);
-        runs.remove((0..runs.len() - NEWEST_RUNS).min_by_key(seconds).unwrap_or(0));
+    while chains.len() > CHAINS_MAX {
+        // The time of a dropped chain counts for the one before it, so those that stay are evenly spaced.
+        let seconds = |index: &usize| chains[index + 1].from.saturating_sub(chains[*index].from);
+        chains.remove((0..chains.len() - NEWEST_CHAINS).min_by_key(seconds).unwrap_or(0));
     }
 }
 
-/// The run that has the second `unix`, or the last one before it. A time after `now` is from a wrong clock, and hides no
-/// later run.
-pub(crate) fn covering(runs: &[Run], unix: u64, now: u64) -> Option<&Run> {
+/// The chain that has the second `unix`, or the last one before it. A time after `now` is from a wrong clock, and hides no
+/// later chain.
+pub(crate) fn covering(chains: &[Chain], unix: u64, now: u64) -> Option<&Chain> {
     let is_later = |time: u64| unix < time && time <= now;
     let mut chosen = None;
-    for run in runs.iter().take_while(|run| !is_later(run.from)) {
-        chosen = Some(run).filter(|run| run.from <= unix).or(chosen);
-        if is_later(run.to) {
+    for chain in chains.iter().take_while(|chain| !is_later(chain.from)) {
+        chosen = Some(chain).filter(|chain| chain.from <= unix).or(chosen);
+        if is_later(chain.to) {
             break;
         }
     }
@@ -127,7 +128,7 @@ mod tests {
     }
 
     /// Each segment has its first and its last time, and whether it names the next one. All states are kept but `lost`.
-    fn runs_of(segments: &[(u64, u64, bool)], lost: &[u64]) -> Vec<Run> {
+    fn chains_of(segments: &[(u64, u64, bool)], lost: &[u64]) -> Vec<Chain> {
         let (mut all, mut states) = (Vec::new(), BTreeMap::new());
         for (seq, &(first, last, continues)) in (0..).zip(segments) {
             let next = continues.then_some(state(seq + 1));
@@ -138,12 +139,12 @@ mod tests {
         divide(&all, &states)
     }
 
-    fn bases(runs: &[Run]) -> Vec<u64> {
-        runs.iter().map(|run| run.base.seq).collect()
+    fn bases(chains: &[Chain]) -> Vec<u64> {
+        chains.iter().map(|chain| chain.base.seq).collect()
     }
 
     #[test]
-    fn a_run_begins_after_a_break_and_in_each_hour_if_its_state_is_kept() {
+    fn a_chain_begins_after_a_break_and_in_each_hour_if_its_state_is_kept() {
         let segments = [
             (10, 20, true),
             (20, 30, false),
@@ -151,10 +152,10 @@ mod tests {
             (3700, 3800, true),
             (7300, 7400, false),
         ];
-        assert_eq!(bases(&runs_of(&segments, &[])), [0, 2, 3, 4]);
-        assert_eq!(runs_of(&segments, &[3])[1].segments, [state(2), state(3)]);
+        assert_eq!(bases(&chains_of(&segments, &[])), [0, 2, 3, 4]);
+        assert_eq!(chains_of(&segments, &[3])[1].segments, [state(2), state(3)]);
         assert_eq!(
-            bases(&runs_of(&segments, &[0, 1, 2])),
+            bases(&chains_of(&segments, &[0, 1, 2])),
             [3, 4],
             "a log without its state is useless"
         );
@@ -166,21 +167,21 @@ mod tests {
         let upload = (0..500).map(|second| (30 * HOUR + second, 30 * HOUR + second, false));
         let segments = Vec::from_iter(hourly.chain(upload).chain([(1 << 35, 1 << 35, false)]));
 
-        let mut runs = runs_of(&segments, &[]);
-        thin(&mut runs, 24);
-        assert_eq!(runs.len(), RUNS_MAX);
-        assert_eq!(bases(&runs)[..23], Vec::from_iter(7..30));
-        let gaps = runs[23..RUNS_MAX - 1].windows(2).map(|pair| pair[1].from - pair[0].from);
+        let mut chains = chains_of(&segments, &[]);
+        thin(&mut chains, 24);
+        assert_eq!(chains.len(), CHAINS_MAX);
+        assert_eq!(bases(&chains)[..23], Vec::from_iter(7..30));
+        let gaps = chains[23..CHAINS_MAX - 1].windows(2).map(|pair| pair[1].from - pair[0].from);
         assert!(gaps.max() <= Some(40));
     }
 
     #[test]
-    fn a_wrong_clock_hides_no_run_and_brings_no_later_data() {
-        let runs = runs_of(
+    fn a_wrong_clock_hides_no_chain_and_brings_no_later_data() {
+        let chains = chains_of(
             &[(100, 200, false), (5, 9, false), (9000, 9001, false), (300, 400, false)],
             &[],
         );
-        let base_at = |unix| covering(&runs, unix, 1000).map(|run| run.base.seq);
+        let base_at = |unix| covering(&chains, unix, 1000).map(|chain| chain.base.seq);
         assert_eq!([50, 150, 350, 999].map(base_at), [None, Some(0), Some(3), Some(3)]);
     }
 }
