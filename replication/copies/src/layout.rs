@@ -15,6 +15,8 @@ use hedgerow_sys::files::{sync_folder, write_durably};
 pub(crate) const STATES: &str = "states";
 /// The name in the folder of the store. The store skips names that begin with a dot.
 const LOG: &str = ".log";
+/// The name in the folder of the history.
+pub(crate) const RECORDING: &str = "recording";
 /// The name in the folder of the store. The store skips names that begin with a dot.
 pub(crate) const VOLUME: &str = ".in-place";
 /// The index and the packs.
@@ -67,6 +69,11 @@ impl LogFolder {
     /// The folder with the segments that are kept as history. It exists only while the service wants them.
     pub(crate) fn history(&self) -> PathBuf {
         self.0.with_file_name(VOLUME).join(hedgerow_volume::guard::HISTORY)
+    }
+
+    /// The folder with the segment that the [recorder](crate::log::recorder) writes.
+    pub(crate) fn recording(&self) -> PathBuf {
+        self.history().join(RECORDING)
     }
 
     /// Where the file server listens.

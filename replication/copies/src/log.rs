@@ -22,6 +22,7 @@ mod messages;
 mod push;
 mod reader;
 mod receive;
+pub(crate) mod recorder;
 #[cfg(test)]
 mod tests;
 

@@ -151,6 +151,7 @@ impl StoreWorkers {
             folder: self.folder(instance),
             service: self.service_folder(instance),
             inbox_lock: Arc::default(),
+            recorder: Arc::default(),
             inputs: self.inputs.clone(),
             board: self.board.clone(),
         })

@@ -16,13 +16,14 @@ use tokio::sync::mpsc;
 use crate::aside::{Aside, STORE_REASON, Why, open_parent, take_folder};
 use crate::board::Board;
 use crate::layout::{FOLDER, INDEX, LIVE, LogFolder, home};
+use crate::log::recorder::Recorder;
 use crate::progress::{Meter, Phase};
 use crate::state::ckpt;
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.
 pub(crate) type InputSender = Arc<OnceLock<mpsc::WeakSender<Input>>>;
 
-/// What all parts of a store know. Nothing in it changes.
+/// What all parts of a store share.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub(crate) instance: Instance,
@@ -32,6 +33,7 @@ pub struct Site {
     pub(crate) service: PathBuf,
     /// Locked while the write log that this board receives is written or replayed.
     pub(crate) inbox_lock: Arc<Mutex<()>>,
+    pub(crate) recorder: Arc<Recorder>,
     pub(crate) inputs: InputSender,
     pub(crate) board: Arc<OnceLock<Box<dyn Board>>>,
 }

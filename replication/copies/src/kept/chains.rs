@@ -64,7 +64,7 @@ pub(crate) fn divide(segments: &[Segment], states: &BTreeMap<CkptId, u64>) -> Ve
     for segment in segments {
         let first = segment.outline.times.map(|(first, _)| first);
         if first.is_none() && segment.outline.next.is_none() && !segment.is_open {
-            // Its records were only in memory.
+            // Its log has ended before the first change, or is from an earlier release.
             continue;
         }
 

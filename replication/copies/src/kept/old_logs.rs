@@ -41,9 +41,8 @@ impl LogFolder {
     /// Adds the present segments to the history, if the service wants one. After an error, the history has a gap.
     pub(crate) fn link_to_history(&self) {
         let history = self.history();
-        for folder in [self.inbox(), self.segments()] {
-            let segments = log::segments(&folder).unwrap_or_default().into_iter();
-            for (id, _) in segments.filter(|(id, _)| id.epoch != 0) {
+        for folder in [self.inbox(), self.recording()] {
+            for (id, _) in log::segments(&folder).unwrap_or_default() {
                 let _ = link(&folder.join(id.to_string()), &history.join(id.to_string()));
             }
         }
@@ -99,7 +98,7 @@ impl OldLogs {
                 false => self.outline_of_closed(&history, id, &file),
             };
             let (outline, disk_bytes) = (read.unwrap_or_default(), file.blocks() * 512);
-            // Without a time, its records are in memory, or from an earlier release.
+            // Without a time, its records are from an earlier release.
             let is_open = is_open && (file.len() == 0 || outline.times.is_some());
             all.push(Segment { id, outline, disk_bytes, is_open });
         }

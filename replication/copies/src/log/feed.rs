@@ -41,6 +41,7 @@ use crate::layout::{LogFolder, is_absent};
 use crate::locked;
 use crate::progress::{self, Phase};
 use crate::queue::StoreWorkers;
+use crate::site::Site;
 use crate::state::{ckpt, to_checkpoint_id};
 
 /// The shortest time between two reports to the node, unless a bypass needs a state.
@@ -209,6 +210,7 @@ impl Feeds {
             instance: instance.clone(),
             epoch,
             folder: self.stores.log_folder(instance),
+            site: self.stores.of(instance).ok().map(|queue| queue.site),
             bases: Bases::of(&self.stores, instance),
             ends: watch::Sender::default(),
             shared: Mutex::new(Shared::new(is_running)),
@@ -281,6 +283,8 @@ pub(super) struct Feed {
     pub(super) instance: Instance,
     pub(super) epoch: Epoch,
     pub(super) folder: LogFolder,
+    /// None: the store has no thread, and so no history.
+    site: Option<Arc<Site>>,
     pub(super) bases: Bases,
     pub(super) ends: watch::Sender<Ends>,
     shared: Mutex<Shared>,
@@ -353,6 +357,9 @@ impl Feed {
         }
 
         shared.choose_memory();
+        if let Some(site) = &self.site {
+            site.recorder.set_on(shared.ledger.receipts.is_empty());
+        }
 
         if shared.ledger.due_bypass(now) != due {
             self.urgent.notify_one();
@@ -391,8 +398,8 @@ impl Feed {
                     self.update(Shared::on_server_end);
                     self.ends.send_replace(Ends::default());
                     if let Some(end) = end {
-                        let folder = self.folder.clone();
-                        drop(spawn_blocking(move || folder.close_at(end)));
+                        let feed = self.clone();
+                        drop(spawn_blocking(move || feed.close_at(end)));
                     }
 
                     // Reconnect: the server may still run, and its fsyncs would wait forever.
@@ -521,8 +528,16 @@ impl Feed {
         }
     }
 
+    /// Call it when the file server has ended at `end`. Blocks.
+    fn close_at(&self, end: Position) {
+        self.record(end);
+        self.site.iter().for_each(|site| site.recorder.close());
+        self.folder.close_at(end);
+    }
+
     /// Removes the other segments, and measures the free space. Blocks.
     fn clean_up(&self, in_use: SegmentsInUse) {
+        self.record(Position::of(in_use.open));
         // After an error, the cleanup for the next state removes the segments.
         let _ = remove_old(&self.folder, in_use.oldest, in_use.open);
 

@@ -12,7 +12,7 @@ use hedgerow_volume::guard::HISTORY;
 
 use crate::aside::walk;
 use crate::folder::links;
-use crate::layout::{FOLDER, GUARD, INDEX, LIMBO, LogFolder, STATES, STORE, home};
+use crate::layout::{FOLDER, GUARD, INDEX, LIMBO, LogFolder, RECORDING, STATES, STORE, home};
 
 /// Further entries of a state folder share the empty name.
 const NAMES_MAX: usize = 1024;
@@ -55,7 +55,8 @@ pub fn stored_bytes(store: &Path) -> Option<u64> {
             // The store removes files meanwhile.
             let Ok(status) = entry.metadata() else { continue };
             if status.is_dir() {
-                waiting.push(entry.path());
+                // The history has a second name of that segment.
+                waiting.extend(Some(entry.path()).filter(|it| !it.ends_with(RECORDING)));
             } else {
                 sum = sum.saturating_add(status.len().min(status.blocks().max(1) * 512));
             }

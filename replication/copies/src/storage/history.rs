@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Position;
 use hedgerow_volume::Error;
 
 use crate::disk::{is_nearly_full, lacks_space};
@@ -20,6 +21,7 @@ impl Storage {
     /// Removes the logs that are too old or useless, and the states that only they have needed. Returns the other chains.
     pub(crate) fn trim_history(&mut self) -> Result<Vec<Chain>> {
         let newest = self.stored_states()?.pop().map(ckpt).unwrap_or_default();
+        self.site.record_log(Position::of(newest));
         let states = self.bases_for_chains()?;
         let hours = self.catalog.log_hours;
         let old_logs = &mut self.catalog.old_logs;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::StorageError;
 use crate::kept::chains;
 use crate::kept::undo_list::UndoState;
+use crate::log::recorder::Recorded;
 use crate::progress::Phase;
 use crate::state::{ckpt, to_checkpoint_id};
 use crate::storage::Storage;
@@ -61,12 +62,13 @@ impl Point {
 }
 
 impl Storage {
-    /// Where the log ends, if the service runs here. Some(None): it is broken, or bulk data has bypassed it.
+    /// Where the log ends, if the service runs here. Some(None): the history of this board does not reach that end.
     fn live_end(&self) -> Result<Option<Option<Position>>> {
         let Some(server) = self.site.log_folder().control().map_err(Error::from)? else {
             return Ok(None);
         };
-        Ok(Some(server.flush().map_err(Error::from)?.end.filter(|end| end.is_sendable())))
+        let end = server.flush().map_err(Error::from)?.end.filter(|end| end.is_sendable());
+        Ok(Some(end.filter(|end| self.site.record_log(*end) == Recorded::All)))
     }
 
     /// The times of which each second can be restored, oldest first.
@@ -94,10 +96,10 @@ impl Storage {
 
     /// Finds the second `unix`. `now` is by the same clock. None: the history of this board begins later.
     pub fn find_point(&mut self, unix: u64, now: u64) -> Result<Option<Point>> {
+        let live_end = self.live_end()?.flatten();
         let (all, now) = (self.trim_history()?, now.saturating_add(CLOCK_ERROR_MAX));
         let Some(chain) = chains::covering(&all, unix, now) else { return Ok(None) };
 
-        let live_end = self.live_end()?.flatten();
         let found = times::find(&self.site.log_folder().history(), chain.base, unix);
         let times::Found { end, before, after } = found.map_err(Error::from)?;
 

@@ -1,5 +1,7 @@
 //! The history: a service returns to any second.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use hedgerow_sys::clock::unix_now;
 
 use super::*;
@@ -85,6 +87,8 @@ fn one_board_keeps_each_second_until_the_history_is_turned_off() {
     until_history_is_open(&cluster);
     let seconds = changes(&cluster, 1);
 
+    // The question makes the last second durable.
+    until_history_is_open(&cluster);
     cluster.cut_power(1);
     cluster.up(1);
     until_runs_on(&cluster, 1);
@@ -103,4 +107,24 @@ fn one_board_keeps_each_second_until_the_history_is_turned_off() {
     until("the logs are gone", || !cluster.boards[1].home.join(VOLUME).join("history").exists());
     let refused = cluster.boards[0].try_json(&["restore", "notes", "--at", &seconds[0].0]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
+}
+
+#[test]
+fn one_board_writes_its_history_compressed_and_only_once() {
+    let Some(cluster) = Cluster::with(DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], ALONE)]);
+    until_history_is_open(&cluster);
+
+    let script =
+        "for n in $(seq 40); do yes $n | head -c 50000 | dd of=data conv=notrunc,fsync; done";
+    let seconds = [change(&cluster, 1, script)];
+    until_history_is_open(&cluster);
+
+    let store = cluster.boards[1].home.join(VOLUME);
+    for folder in [store.join("history"), store.with_file_name(".log").join("segments")] {
+        let files = fs::read_dir(&folder).unwrap().map(|it| it.unwrap().metadata().unwrap());
+        let bytes: u64 = files.map(|it| it.blocks() * 512).sum();
+        assert!(bytes < 500_000, "{bytes} bytes in {}", folder.display());
+    }
+    assert_exports(&cluster, &seconds);
 }

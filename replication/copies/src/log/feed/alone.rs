@@ -1,10 +1,7 @@
-//! Lets the log on this disk serve as history while no board receives it: syncs it, and asks for its states.
+//! Keeps the history while no board receives the log: drives the [recorder](crate::log::recorder), and asks for states.
 //!
 //! The node captures only for its targets. It cannot tell whether a state would be in place, and only those are cheap.
 
-use std::fs::File;
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Feed, ledger_time};
 use crate::log::ends::for_log;
+use crate::log::recorder::Recorded;
 
 /// The time between two looks at a log that changes. A power cut costs the history about this much.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -32,7 +30,7 @@ struct LoneLog {
     /// None: the log is broken, or follows no state.
     end: Option<Position>,
     is_bypassed: bool,
-    /// Whether the open segment is long, or lacks records.
+    /// Whether the open segment is long, or the log is broken.
     wants_state: bool,
 }
 
@@ -40,11 +38,12 @@ impl Feed {
     pub(super) async fn keep_lone_log(self: Arc<Self>, requests: broadcast::Sender<Instance>) {
         let (mut last_end, mut due) = (None, Instant::now() + STATE_INTERVAL);
         let (mut retry_at, mut retry_delay, mut upload_pauses) = (Instant::now(), PAUSE, 0);
+        let mut has_gap = false;
         loop {
             sleep(PAUSE).await;
             let Some(LoneLog { end, is_bypassed, wants_state }) = self.lone_log() else {
                 self.alone.notified().await;
-                (retry_at, retry_delay) = (Instant::now(), PAUSE);
+                (retry_at, retry_delay, last_end) = (Instant::now(), PAUSE, None);
                 continue;
             };
 
@@ -54,13 +53,12 @@ impl Feed {
                 (due, retry_at, retry_delay, upload_pauses) = (now + STATE_INTERVAL, now, PAUSE, 0);
             }
             if end != before {
-                let history = self.folder.history();
-                // After an error, a power cut costs more of the history.
-                let _ = spawn_blocking(move || sync_segments(&history, before)).await;
+                let feed = self.clone();
+                has_gap = spawn_blocking(move || feed.record_and_release()).await.unwrap_or(false);
             }
 
             let (has_changes, now) = (end.is_some_and(|end| end.offset > 0), Instant::now());
-            let is_wanted = wants_state || is_bypassed || has_changes && now >= due;
+            let is_wanted = wants_state || has_gap || is_bypassed || has_changes && now >= due;
             if is_bypassed && end != before && upload_pauses < UPLOAD_PAUSES_MAX {
                 upload_pauses += 1;
             } else if is_wanted && now >= retry_at {
@@ -80,17 +78,25 @@ impl Feed {
     fn lone_log(&self) -> Option<LoneLog> {
         let shared = self.shared();
         let (ledger, end) = (&shared.ledger, shared.ledger.end().map(for_log));
-        let has_holes =
-            end.is_some_and(|end| end.offset > 0 && Some(end.state) == shared.in_memory);
-        let wants_state = has_holes || ledger.report(ledger_time()).wants_state;
+        let wants_state = ledger.report(ledger_time()).wants_state;
         shared.is_alone().then_some(LoneLog { end, is_bypassed: ledger.is_bypassed(), wants_state })
     }
-}
 
-/// Syncs the segments that may have grown since the log has ended at `before`. A service without a history has none.
-fn sync_segments(history: &Path, before: Option<Position>) -> io::Result<()> {
-    let all = log::segments(history)?;
-    let first = before.map(|end| end.state).or(all.last().map(|(id, _)| *id));
-    let mut grown = all.iter().filter(|(id, bytes)| Some(*id) >= first && *bytes > 0);
-    grown.try_for_each(|(id, _)| File::open(history.join(id.to_string()))?.sync_data())
+    /// Moves the new records from the memory into the history. Returns whether that has a gap. Blocks.
+    fn record_and_release(&self) -> bool {
+        let Some(end) = self.shared().ledger.sendable_end().map(for_log) else { return false };
+        let recorded = self.record(end);
+
+        // A target that is away may still ask for them.
+        if self.shared().targets.is_empty() {
+            // After an error, the memory stays full, and the log continues on the disk.
+            let _ = log::memory::release(&self.folder.segments(), end);
+        }
+        recorded == Recorded::Gap
+    }
+
+    /// Blocks.
+    pub(super) fn record(&self, end: Position) -> Recorded {
+        self.site.as_ref().map_or(Recorded::Off, |site| site.record_log(end))
+    }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::policy::ledger::Ledger;
 use hedgerow_files::wire::{DirectReceipt, Progress, Request};
-use hedgerow_replication::CkptId;
 use rustix::net::{SendFlags, send};
 use tokio::net::UnixDatagram;
 
@@ -25,8 +24,6 @@ pub(super) struct Shared {
     pub(super) unsent: Option<u64>,
     /// What the file server was told with [`Request::UseMemory`].
     uses_memory: bool,
-    /// The last segment that may have had records in memory. Under an earlier agent, that is the first one.
-    pub(super) in_memory: Option<CkptId>,
     pub(super) targets: Vec<NodeId>,
     pub(super) is_running: bool,
     /// Whether the service runs, and has no file server.
@@ -37,9 +34,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(is_running: bool) -> Self {
-        // A service that is still to start gets a new log.
-        let in_memory = (!is_running).then(CkptId::default);
-        Self { is_running, in_memory, ..Self::default() }
+        Self { is_running, ..Self::default() }
     }
 
     pub(super) fn set_running(&mut self, is_running: bool) {
@@ -76,13 +71,9 @@ impl Shared {
         }
     }
 
-    /// The log needs no disk while a target stores it. If the socket is full, the next update tries again.
+    /// The log needs the disk only for a target that is away. If the socket is full, the next update tries again.
     pub(super) fn choose_memory(&mut self) {
-        if self.uses_memory || self.in_memory.is_none() {
-            self.in_memory = self.ledger.end().map(|end| for_log(end).state).or(self.in_memory);
-        }
-
-        let is_wanted = !self.ledger.receipts.is_empty();
+        let is_wanted = !self.ledger.receipts.is_empty() || self.targets.is_empty();
         if let Some(server) = self.server.as_ref().filter(|_| is_wanted != self.uses_memory) {
             let packet = Request::UseMemory(is_wanted).encode();
             if send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok() {
@@ -119,6 +110,7 @@ mod tests {
     use hedgerow_core::base::id::PublicKey;
     use hedgerow_core::interface::io::FsyncNeed;
     use hedgerow_files::direct::Key;
+    use hedgerow_replication::CkptId;
     use hedgerow_replication::log::Position;
 
     use super::*;

@@ -1,0 +1,167 @@
+//! Stores the log of this board's own service as history, while no other board receives it.
+//!
+//! It does that as a standby would: compressed, and with few syncs. The file server keeps the records in memory meanwhile, so
+//! they reach the disk only once.
+
+use std::fs::{self, File};
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hedgerow_replication::log::{self, Inbox, Position};
+
+use super::messages::BATCH_BYTES;
+use crate::disk::is_nearly_full;
+use crate::locked;
+use crate::site::Site;
+
+/// The feed of an instance and its store share it.
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    is_on: AtomicBool,
+    inbox: Mutex<Option<Inbox>>,
+}
+
+/// What the history has of the present segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Recorded {
+    All,
+    /// Some of its records are freed, so the history continues only with a new state.
+    Gap,
+    /// The service wants no history, another board has it, or the disk cannot take it.
+    Off,
+}
+
+impl Recorder {
+    pub(super) fn set_on(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::Relaxed);
+    }
+
+    /// Frees the memory of the compressor.
+    pub(super) fn close(&self) {
+        *locked(&self.inbox) = None;
+    }
+}
+
+impl Site {
+    /// Makes the log durable in the history up to `end`, which the file server must have flushed. Blocks.
+    pub(crate) fn record_log(&self, end: Position) -> Recorded {
+        let (folder, mut inbox) = (self.log_folder(), locked(&self.recorder.inbox));
+        let is_wanted = self.recorder.is_on.load(Ordering::Relaxed)
+            && end.state.epoch != 0
+            && folder.history().exists()
+            && folder.segments().join(end.state.to_string()).exists()
+            && !is_nearly_full(self.folder());
+
+        // The history may have been turned off and on again.
+        let open = inbox.take().filter(|_| folder.recording().exists());
+        let appended = is_wanted.then(|| self.append_up_to(end, open));
+        *inbox = appended.transpose().unwrap_or_else(|error| {
+            tracing::debug!(instance = %self.instance, %error, "its history has a gap");
+            None
+        });
+
+        folder.link_to_history();
+        let Some(inbox) = &mut *inbox else {
+            // After an error, the next call removes them.
+            let _ = log::remove_before(&folder.recording(), end.state);
+            return Recorded::Off;
+        };
+        inbox.remove_before(end.state);
+        if inbox.end() >= end { Recorded::All } else { Recorded::Gap }
+    }
+
+    fn append_up_to(&self, end: Position, open: Option<Inbox>) -> io::Result<Inbox> {
+        let (folder, segments) = (self.log_folder(), self.log_folder().segments());
+        let mut inbox = match open {
+            Some(inbox) => inbox,
+            None => {
+                // An earlier agent may have begun a segment.
+                let begun = log::segments(&folder.recording())?.pop().map(|(id, _)| id);
+                let first = begun.filter(|id| *id <= end.state).unwrap_or(end.state);
+                Inbox::open(&folder.recording(), first).map_err(io::Error::other)?
+            }
+        };
+        inbox.set_compression(self.may_compress());
+
+        while inbox.end() < end {
+            let from = inbox.end();
+            match log::read(&segments, from, end, BATCH_BYTES).map_err(io::Error::other)? {
+                Some((records, _)) => inbox.append(from, &records).map_err(io::Error::other)?,
+                None if from.state == end.state => break,
+                None => {
+                    let mut ids = log::segments(&segments)?.into_iter().map(|(id, _)| id);
+                    let next = ids.find(|id| *id > from.state).unwrap_or(end.state);
+                    // This sync also reports a failure of the previous skip.
+                    inbox.sync_without_zeros().map_err(io::Error::other)?;
+                    inbox.skip_to(next.min(end.state));
+                }
+            }
+        }
+        inbox.sync().map_err(io::Error::other)?;
+
+        // An inbox has no file before the first change, but the history of an idle service begins with its state.
+        let name = end.state.to_string();
+        if fs::metadata(segments.join(&name))?.len() == 0 {
+            File::options().append(true).create(true).open(folder.history().join(name))?;
+        }
+        Ok(inbox)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use hedgerow_replication::CkptId;
+    use hedgerow_replication::log::{Change, Writer, times};
+
+    use super::*;
+    use crate::queue::StoreWorkers;
+
+    const fn state(seq: u64) -> CkptId {
+        CkptId { epoch: 1, seq }
+    }
+
+    fn write(writer: &mut Writer, unix: u64) -> Position {
+        let bytes = &[7; 100_000];
+        writer.set_time(unix);
+        writer.append(&Change::Write { path: b"a", inode: 9, offset: 0, bytes, mtime_ns: 1 });
+        writer.flush().unwrap()
+    }
+
+    #[test]
+    fn the_history_is_compressed_outlasts_its_agent_and_continues_after_a_gap() {
+        let top = hedgerow_testkit::temp_dir();
+        let stores = StoreWorkers::open(top.path()).unwrap().0;
+        let site = stores.of(&crate::tests::shop()).unwrap().site;
+        let (segments, history) = (site.log_folder().segments(), site.log_folder().history());
+        let mut writer = Writer::new(&segments).unwrap();
+        for folder in [&history, &segments.join(log::memory::LINK)] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        writer.use_memory(true);
+        writer.cut(state(1));
+
+        let end = write(&mut writer, 10);
+        assert_eq!(site.record_log(end), Recorded::Off);
+        site.recorder.set_on(true);
+        assert_eq!(site.record_log(end), Recorded::All);
+        log::memory::release(&segments, end).unwrap();
+
+        site.recorder.close();
+        write(&mut writer, 11);
+        writer.cut(state(2));
+        assert_eq!(site.record_log(write(&mut writer, 12)), Recorded::All);
+        assert_eq!(times::find(&history, state(1), 99).unwrap().before, Some(12));
+        let closed = fs::metadata(history.join(state(1).to_string())).unwrap();
+        assert!(closed.len() < 100_000 && closed.nlink() == 1, "{closed:?}");
+
+        log::memory::release(&segments, write(&mut writer, 13)).unwrap();
+        assert_eq!(site.record_log(write(&mut writer, 14)), Recorded::Gap);
+        writer.cut(state(3));
+        assert_eq!(site.record_log(write(&mut writer, 15)), Recorded::All);
+        let last_after = |base| times::find(&history, state(base), 99).unwrap().before;
+        assert_eq!([1, 3].map(last_after), [Some(12), Some(15)]);
+    }
+}
