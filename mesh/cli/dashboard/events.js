@@ -16,7 +16,7 @@ const SIGNS = [
   ["bad", "member-down failing drill-failed halted isolated copy-failed unable split-ran recovered-twice"],
   ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged not-scaled"],
   ["bad", "board-sick has-clone is-clone newer-data"],
-  ["warn", "disk-failing went-back"],
+  ["warn", "disk-failing went-back history-shortened"],
   ["good", "member-up cleared recovered admitted undrained"],
   ["leave", "drained member-left left power rebooting"],
   ["move", "taken-over moved"],

@@ -180,6 +180,12 @@ impl Copies {
         self.server.allow(instance, to);
     }
 
+    /// The instances whose history on this board has given way since the last call.
+    pub fn take_shorter_histories(&self) -> Vec<Instance> {
+        let sites = self.store_workers.queues().into_iter().map(|queue| queue.site);
+        sites.filter(|site| site.take_shorter_history()).map(|site| site.instance.clone()).collect()
+    }
+
     /// The queue of an instance's store, if there is one.
     pub fn store(&self, instance: &Instance) -> Option<Queue> {
         self.store_workers.known(instance)

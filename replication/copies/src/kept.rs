@@ -198,6 +198,9 @@ impl Catalog {
                 losses::record(self.site.folder(), id, reason, is_full);
             }
         }
+        if is_full && !lost.is_empty() && self.history != History::Off {
+            self.site.report_shorter_history();
+        }
         self.size.take_if(|(id, _)| lost.contains(&ckpt(*id)));
 
         // No command may offer a lost state. After a failure, the next check for expired states removes it.

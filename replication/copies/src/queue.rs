@@ -152,6 +152,7 @@ impl StoreWorkers {
             service: self.service_folder(instance),
             inbox_lock: Arc::default(),
             recorder: Arc::default(),
+            is_history_shortened: Arc::default(),
             inputs: self.inputs.clone(),
             board: self.board.clone(),
         })

@@ -5,6 +5,7 @@ pub(crate) mod suitable;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use hedgerow_core::interface::io::Input;
@@ -34,6 +35,8 @@ pub struct Site {
     /// Locked while the write log that this board receives is written or replayed.
     pub(crate) inbox_lock: Arc<Mutex<()>>,
     pub(crate) recorder: Arc<Recorder>,
+    /// Whether history has given way since the agent has last asked.
+    pub(crate) is_history_shortened: Arc<AtomicBool>,
     pub(crate) inputs: InputSender,
     pub(crate) board: Arc<OnceLock<Box<dyn Board>>>,
 }
@@ -54,6 +57,16 @@ impl Site {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(input);
         }
+    }
+
+    /// Call it when old logs or states have gone because the disk lacks space.
+    pub(crate) fn report_shorter_history(&self) {
+        self.is_history_shortened.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that has happened since the last call.
+    pub(crate) fn take_shorter_history(&self) -> bool {
+        self.is_history_shortened.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn board(&self) -> Option<&dyn Board> {

@@ -190,6 +190,8 @@ impl Client {
             all.map(|it| (node.name_of(&it.node), it)).collect::<Vec<_>>()
         });
         changes.of_boards(findings.await?, &mut events);
+        let shortened = self.query(|services, _| services.copies.take_shorter_histories()).await?;
+        changes.of_histories(&shortened, &mut events);
         let replaced =
             placed.map(|placed| changes.of_table(placed, &mut events)).unwrap_or_default();
         {

@@ -105,7 +105,13 @@ impl OldLogs {
         Ok(all)
     }
 
-    pub(crate) fn remove(&self, id: CkptId) {
+    /// Whether a segment of the last list was evicted.
+    pub(crate) fn has_lost_any(&self) -> bool {
+        self.outlines.keys().any(|id| !self.folder.history().join(id.to_string()).exists())
+    }
+
+    pub(crate) fn remove(&mut self, id: CkptId) {
+        self.outlines.remove(&id);
         // The next state tries again.
         let _ = fs::remove_file(self.folder.history().join(id.to_string()));
     }

@@ -128,6 +128,7 @@ impl Storage {
         let has_any =
             self.catalog.history == History::Unasked && self.stored_states()?.len() > NEWEST_KEPT;
         if has_any {
+            self.site.report_shorter_history();
             self.site.report(Input::HistoryTooLarge {
                 instance: self.site.instance.clone(),
                 excess_percent: 100,
@@ -175,6 +176,7 @@ impl Storage {
         let older = self.in_place().kept_ids()?.into_iter().filter(|id| Some(*id) < first_base);
         let older = self.catalog.entries(older.filter(|id| id.epoch != 0).map(|id| (id, 0)));
         if is_default && older.iter().filter(|it| it.reason == Reason::History).count() > 1 {
+            self.site.report_shorter_history();
             return Ok(1);
         }
 

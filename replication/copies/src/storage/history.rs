@@ -33,6 +33,9 @@ impl Storage {
             if hours.is_some() {
                 old_logs.turn_on().map_err(Error::from)?;
             }
+            if old_logs.has_lost_any() {
+                self.site.report_shorter_history();
+            }
             let segments = old_logs.list(newest).map_err(Error::from)?;
             all = chains::divide(&segments, &states);
             chains::thin(&mut all, hours.unwrap_or(LOG_HOURS_MAX));
@@ -86,9 +89,8 @@ impl Storage {
             all = self.trim_history()?;
         }
 
-        if let Some(oldest) = all.first().filter(|_| all.len() < count) {
-            let instance = &self.site.instance;
-            tracing::warn!(%instance, begins_at = oldest.from, "its history is now shorter, because the disk lacks space");
+        if all.len() < count {
+            self.site.report_shorter_history();
         }
         Ok(all.len() < count)
     }

@@ -92,6 +92,7 @@ fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
     until_within("the loss is reported", 3 * TIMEOUT, || {
         cluster.boards[1].status().unwrap()["problems"].to_string().contains("has lost checkpoint")
     });
+    until("the event comes", || cluster.boards[1].events().contains("history of notes"));
 }
 
 #[test]

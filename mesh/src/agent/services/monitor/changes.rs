@@ -3,13 +3,14 @@
 //! The first state after a start of the agent is only recorded: what happened while this board was off is not reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::findings::BoardFinding;
 use hedgerow_core::interface::reason::{Reason, ServiceReason};
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
-use hedgerow_core::service::order::Update;
+use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::state::scales::{Decision, ScaleAction, ScaleRecord};
 use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::words;
@@ -17,6 +18,9 @@ use hedgerow_core::words;
 use crate::agent::EventLine;
 use crate::agent::problems::Examined;
 use crate::runtime::drills::ONLY_NEEDS_NETWORK;
+
+/// On a tight disk, the history gives way all the time. So an instance gets that event at most at this interval.
+const SHORTER_HISTORY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The last state that was seen.
 #[derive(Default, Debug)]
@@ -51,6 +55,7 @@ struct Condition {
     /// The time of the last drill that failed.
     failed_drill: u64,
     is_reverted: bool,
+    history_shortened_at: Option<Instant>,
 }
 
 impl Placed {
@@ -188,6 +193,24 @@ impl Changes {
             && let Some(Update::Reverted(why)) = &view.update
         {
             emit("reverted", &view.active, format!("the update of {name} was rolled back: {why}"));
+        }
+    }
+
+    /// Reports the instances whose history on this board has given way.
+    pub(super) fn of_histories(&mut self, shortened: &[Instance], events: &mut Vec<EventLine>) {
+        for name in shortened.iter().map(ToString::to_string) {
+            let reported_at =
+                &mut self.conditions.entry(name.clone()).or_default().history_shortened_at;
+            if reported_at.is_some_and(|at| at.elapsed() < SHORTER_HISTORY_INTERVAL) {
+                continue;
+            }
+
+            *reported_at = Some(Instant::now());
+            let text = format!(
+                "the history of {name} on this board is now shorter, because the disk lacks space"
+            );
+            tracing::warn!("{text}");
+            events.push(EventLine::now("history-shortened", text, &[("instance", &name)]));
         }
     }
 
