@@ -236,6 +236,7 @@ impl Services {
             alerts: alerts::Alerts::default(),
             pulls: pulls::Pulls::default(),
             monitor: monitor::Monitor::default(),
+            largest_user: usage::LargestUser::default(),
             path_probes: path_probes::PathProbes::default(),
             unshared_paths: local_paths::UnsharedPaths::default(),
             name_conflicts: self.name_conflicts.clone(),

@@ -106,14 +106,7 @@ impl Client {
     /// What is wrong with the data folder, or is noted in it. Blocks.
     fn data_folder_remarks(&self) -> Vec<Remark> {
         let all = [
-            faults::disk_space(&self.home).map(|it| {
-                let text = format!(
-                    "{}; `{} df` shows what fills the disk",
-                    it.with_fix(),
-                    self.terms.hedgerow
-                );
-                Remark::problem("disk", text)
-            }),
+            faults::disk_space(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
             faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
             (Home::at(&self.home).set_aside(None) > 0).then(|| {
                 let list = format!("`{} prune --dry-run`", self.terms.hedgerow);
@@ -160,6 +153,10 @@ impl Client {
         let read = |it: &Self| (it.data_folder_remarks(), Home::at(&it.home).has_only_root_key());
         let (remarks, has_only_root_key) = self.read_disk(read).await.unwrap_or_default();
         own.extend(remarks);
+        if let Some(disk) = own.iter_mut().find(|it| it.code == "disk") {
+            disk.text.extend(self.largest_user().await.map(|sentence| format!(". {sentence}")));
+            disk.text += &format!("; `{} df` shows what fills the disk", self.terms.hedgerow);
+        }
         if status.master.is_some() {
             own.extend(
                 self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),

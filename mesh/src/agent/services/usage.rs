@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use hedgerow_copies::aside::walk;
 use hedgerow_copies::offline::{folder_bytes, stored_bytes};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::order::Instance;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::tasks::spawn;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::data::on_thread;
 use crate::agent::Client;
@@ -16,10 +21,36 @@ use crate::board::faults;
 use crate::board::home::{Home, IMAGES, SERVICES};
 use crate::remote::usage::{BoardUsage, InstanceUsage};
 
+/// `status` waits no longer for the largest user. A later one gets the result.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// That result is used for this long, or for [`PAUSE_FACTOR`] times as long as its measurement has taken.
+const PAUSE_MIN: Duration = Duration::from_secs(30);
+const PAUSE_FACTOR: u32 = 50;
+
+/// The last sentence about what takes most of the disk, and until when it is used. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LargestUser(Arc<Mutex<Option<(String, Instant)>>>);
+
 /// An instance, the role of this board for it, and the name of its state folder if this board has its order.
 type Known = (Instance, &'static str, Option<String>);
 
 impl Client {
+    /// Says what takes most of the disk. None: that is still being measured.
+    pub(super) async fn largest_user(&self) -> Option<String> {
+        let mut known = self.services.largest_user.0.clone().try_lock_owned().ok()?;
+        let client = self.clone();
+        let measured = spawn(async move {
+            let began = Instant::now();
+            if known.as_ref().is_none_or(|(_, until)| began >= *until) {
+                let text = name_largest(&client.usage().await.ok()?);
+                *known =
+                    Some((text, Instant::now() + PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)));
+            }
+            known.as_ref().map(|(text, _)| text.clone())
+        });
+        timeout(ANSWER_TIMEOUT, measured).await.ok()?.ok()?
+    }
+
     /// Serves `Verb::GetUsage`. It visits each file.
     pub(in crate::agent) async fn usage(&self) -> Result<BoardUsage, Gone> {
         let known = self.query(|_, node| {
@@ -74,4 +105,40 @@ fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage>
         data_bytes > 0 || history_bytes != Some(0) || role == "active" && !volumes.is_empty();
     let (instance, role) = (instance.to_string(), role.to_owned());
     is_here.then_some(InstanceUsage { instance, role, data_bytes, history_bytes, volumes })
+}
+
+fn name_largest(usage: &BoardUsage) -> String {
+    let mut users = vec![
+        (usage.images_bytes, "images".to_owned()),
+        (usage.set_aside_bytes, "data that is set aside".to_owned()),
+    ];
+    for it in &usage.instances {
+        let bytes = it.data_bytes + it.history_bytes.unwrap_or(0);
+        users.push((bytes, format!("the service {}", it.instance)));
+    }
+
+    let own_bytes: u64 = users.iter().map(|(bytes, _)| bytes).sum();
+    let other_bytes = usage.disk_bytes.saturating_sub(usage.free_bytes + own_bytes);
+    users.push((other_bytes, "other files than those of services".to_owned()));
+
+    let (bytes, user) = users.into_iter().max().unwrap_or_default();
+    format!("The largest part, {} MiB, is used by {user}", bytes >> 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_user_may_be_another_program() {
+        let named = |disk_mib: u64| {
+            let instance = "photos".to_owned();
+            let photos =
+                InstanceUsage { instance, data_bytes: 60 << 20, ..InstanceUsage::default() };
+            let (disk_bytes, instances) = (disk_mib << 20, vec![photos]);
+            name_largest(&BoardUsage { disk_bytes, instances, ..BoardUsage::default() })
+        };
+        assert!(named(100).ends_with("60 MiB, is used by the service photos"));
+        assert!(named(200).contains("140 MiB, is used by other files"));
+    }
 }

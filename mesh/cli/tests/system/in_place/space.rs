@@ -265,3 +265,18 @@ place.constraints = ["node.hostname == 0"]
 "#;
     finish_within(board.command(&["run", &file(board, job), "-o", "json"]), "", 4 * TIMEOUT).json();
 }
+
+#[test]
+fn status_names_the_service_that_fills_the_disk() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &on_small_disk("notes"))]);
+
+    let bytes = free_bytes(&cluster.boards[1].home) - (20 << 20);
+    write(&cluster, 1, &format!("head -c {bytes} /dev/urandom > data; sync data"));
+    until("the service is named", || {
+        let problems = cluster.boards[1].status().unwrap()["problems"].to_string();
+        problems.contains("is used by the service notes")
+    });
+}
