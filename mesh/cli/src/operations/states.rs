@@ -3,7 +3,7 @@
 mod archive;
 pub(crate) mod at;
 mod by_time;
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod export;
 pub(crate) mod output;
 mod restore;

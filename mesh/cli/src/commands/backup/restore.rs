@@ -21,6 +21,7 @@ use crate::operations::backup::contents::{self, Description};
 use crate::operations::backup::plan::{Chosen, Plan, time_of};
 use crate::operations::backup::restore::{service, skip_jobs, skip_untrusted};
 use crate::operations::backup::{counted, extract};
+use crate::operations::states::changes::{self, Changes};
 use crate::operations::states::{self, At, Restore};
 
 const RETRY: &str = "\nRepeat the command to retry only these services. But look at `ps` first: a service that only could not start \
@@ -50,7 +51,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, short)]
     yes: bool,
     /// Only list the files that would change.
-    #[arg(long, conflicts_with = "has_files")]
+    #[arg(long, conflicts_with_all = ["path", "to"])]
     dry_run: bool,
     /// Also restore the named services if a revoked operator has ordered them, or if no operator has signed their settings.
     #[arg(long, requires = "from", requires = "names", conflicts_with = "to")]
@@ -75,6 +76,13 @@ struct Done {
     /// The services whose files were set aside.
     #[serde(skip)]
     replaced: Vec<String>,
+}
+
+/// `hedgerow restore --from --dry-run`.
+#[derive(Serialize)]
+struct Preview {
+    /// One entry for each instance with data.
+    changes: Vec<Changes>,
 }
 
 /// Runs either kind of `restore`.
@@ -110,6 +118,9 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         skip_jobs(context, &repository, &mut plan);
     }
     plan.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
+    if args.dry_run {
+        return show_preview(context, &repository, plan, args.trust).await;
+    }
     let mut done =
         Done { done: "restored", failed: plan.lacking.drain(..).collect(), ..Done::default() };
     let place = match &args.to {
@@ -149,6 +160,63 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     }
 }
 
+async fn show_preview(
+    context: &Context,
+    repository: &Repository,
+    mut plan: Plan,
+    trusts: bool,
+) -> Outcome {
+    let warn = |text: String| progress::printer(context.clone())(Progress::Warning(&text));
+    let revocations: Vec<String> = context.client().get("/v1/revocations").await?;
+    let untrusted = skip_untrusted(context, repository, &mut plan, (&revocations, trusts));
+    for (name, why) in plan.lacking.drain(..).chain(untrusted) {
+        warn(format!("{name} would not be restored: {why}"));
+    }
+
+    let mut changes = Vec::new();
+    for chosen in &plan.services {
+        match changes_of(context, repository, chosen).await {
+            Ok(found) => changes.extend(found),
+            Err(failure) if plan.services.len() == 1 => return Err(failure),
+            Err(Failure { message, .. }) => {
+                warn(format!("the changes of {} are unknown: {message}", chosen.name))
+            }
+        }
+    }
+    context.show(&Preview { changes }, |Preview { changes }| match &changes[..] {
+        [] => "There are no files to compare.\n".to_owned(),
+        all => Vec::from_iter(all.iter().map(Changes::to_text)).join("\n"),
+    })
+}
+
+/// What a restore would change in each instance of a service.
+async fn changes_of(
+    context: &Context,
+    repository: &Repository,
+    chosen: &Chosen,
+) -> Outcome<Vec<Changes>> {
+    let mut all = Vec::new();
+    for (ordinal, item) in contents::states(&chosen.copy) {
+        let suffix = if ordinal == 0 { String::new() } else { format!(".{ordinal}") };
+        let Ok(name) = format!("{}{suffix}", chosen.name).parse::<ShortName>() else { continue };
+        let mut saved = contents::SavedState::open(repository, &chosen.copy, item)?;
+        all.push(changes::to_saved(context, &name, &mut saved, chosen.at).await?);
+    }
+    Ok(all)
+}
+
+/// A service whose present data cannot be read needs its restore most, so a failure is only noted.
+fn print_before_question(context: &Context, changes: Outcome<Vec<Changes>>) {
+    match changes {
+        Ok(all) => all.iter().for_each(|it| eprintln!("{}", it.to_text().trim_end())),
+        Err(failure) => context.note(&format!("The changes are unknown: {}.", failure.message)),
+    }
+}
+
+fn is_person(context: &Context) -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal() && !context.json
+}
+
 /// Only a person is asked, so scripts need no `--yes`.
 async fn from_history(context: &Context, name: &ShortName, at: At, args: &RestoreArgs) -> Outcome {
     let restore = Restore::prepare(context, name, at).await?;
@@ -156,13 +224,8 @@ async fn from_history(context: &Context, name: &ShortName, at: At, args: &Restor
         return context.show(&restore.changes(context).await?, |changes| changes.to_text());
     }
 
-    let is_person = io::stdin().is_terminal() && io::stderr().is_terminal() && !context.json;
-    if is_person && !args.yes {
-        match restore.changes(context).await {
-            Ok(changes) => eprintln!("{}", changes.to_text().trim_end()),
-            // A service whose present data cannot be read needs its restore most.
-            Err(failure) => context.note(&format!("The changes are unknown: {}.", failure.message)),
-        }
+    if is_person(context) && !args.yes {
+        print_before_question(context, restore.changes(context).await.map(|it| vec![it]));
         if !prune::confirm(context, "Restore?", "nothing was changed")? {
             return Err(Failure::new(Exit::Failed, "not-confirmed", "nothing was changed"));
         }
@@ -193,6 +256,11 @@ async fn into_mesh(
     done.failed.extend(skip_untrusted(context, repository, &mut plan, (&revocations, args.trust)));
     let replaced = names(plan.services.iter().filter(|it| existing.contains(&it.name)));
     if !replaced.is_empty() && !args.yes {
+        for chosen in plan.services.iter().filter(|it| existing.contains(&it.name)) {
+            if is_person(context) {
+                print_before_question(context, changes_of(context, repository, chosen).await);
+            }
+        }
         let no_terminal = format!("nothing was changed. To replace {replaced}, add --yes");
         context.note(&format!(
             "The mesh has {replaced} already. The present files will be set aside."

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use hedgerow::orders::{Error, StateReader};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::manifest::{Entry, Kind};
+use hedgerow_volume::parts::{Part, Source};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -13,7 +14,7 @@ use super::at::{self, At};
 use super::by_time::Target;
 use super::export::from_mesh;
 use crate::base::context::Context;
-use crate::base::exit::Outcome;
+use crate::base::exit::{Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::text::{Table, wrap};
 
@@ -59,14 +60,47 @@ pub(super) async fn between(
     target: &Target,
 ) -> Outcome<Changes> {
     let wanted = files_of(from_mesh(context, name, Some(At::State(target.id))).await?).await?;
+    let changes = to_files(context, name, present, wanted).await?;
+    Ok(Changes { at: target.at, ..changes })
+}
+
+/// What changes on the way from the present files to a state from a backup of the time `at`.
+pub(crate) async fn to_saved(
+    context: &Context,
+    name: &ShortName,
+    saved: &mut dyn Source,
+    at: u64,
+) -> Outcome<Changes> {
+    let mut wanted = Files::new();
+    while wanted.len() <= FILES_MAX {
+        let part = saved.next_part().map_err(|error| {
+            Failure::failed(format!("the backup of {name} cannot be read: {error}"))
+        })?;
+        add_part(&mut wanted, &part);
+        if part.is_last {
+            break;
+        }
+    }
+
+    let wanted = Some(wanted).filter(|files| files.len() <= FILES_MAX);
+    let changes = match context.orders().find(&name.to_string()).await? {
+        Some(_) => to_files(context, name, None, wanted).await?,
+        None => Changes { object: name.to_string(), ..compare(Some(Files::new()), wanted) },
+    };
+    Ok(Changes { at: Some(at), ..changes })
+}
+
+async fn to_files(
+    context: &Context,
+    name: &ShortName,
+    present: Option<CheckpointId>,
+    wanted: Option<Files>,
+) -> Outcome<Changes> {
     let reader = from_mesh(context, name, present.map(At::State)).await?;
     let compared_at = reader.at().filter(|_| present.is_some() || reader.doubt().is_some());
 
-    let changes = match files_of(reader).await?.zip(wanted) {
-        Some((present, wanted)) => compare(present, wanted),
-        None => Changes { is_too_large: true, ..Changes::default() },
-    };
-    Ok(Changes { object: name.to_string(), at: target.at, compared_at, ..changes })
+    let changes = compare(files_of(reader).await?, wanted);
+    Ok(Changes { object: name.to_string(), compared_at, ..changes })
 }
 
 /// None: there are too many.
@@ -74,28 +108,31 @@ async fn files_of(mut reader: StateReader) -> Outcome<Option<Files>> {
     let mut files = Files::new();
     while files.len() <= FILES_MAX {
         let part = reader.part();
-        for piece in part.pieces().filter(|it| it.entry.kind != Kind::Folder) {
-            let Entry { path, meta, kind } = piece.entry;
-            let (bytes, sum) = files.entry(path.as_bytes().to_vec()).or_default();
-
-            // The sum does not depend on where the parts divide a file.
-            let mut add = |hash: u64| *sum = sum.wrapping_add(hash);
-            if piece.begins {
-                add(hash_of((meta.mode, meta.uid, meta.gid)));
-            }
-            if let Kind::File(body) = kind {
-                *bytes = body.size;
-                body.chunks(part.manifest.chunk_bytes)
-                    .for_each(|it| add(hash_of((it.index, it.id.0))));
-            } else {
-                add(hash_of(format!("{kind:?}")));
-            }
-        }
+        add_part(&mut files, part);
         if part.is_last || !reader.advance().await.map_err(Error::Refused)? {
             return Ok(Some(files));
         }
     }
     Ok(None)
+}
+
+fn add_part(files: &mut Files, part: &Part) {
+    for piece in part.pieces().filter(|it| it.entry.kind != Kind::Folder) {
+        let Entry { path, meta, kind } = piece.entry;
+        let (bytes, sum) = files.entry(path.as_bytes().to_vec()).or_default();
+
+        // The sum does not depend on where the parts divide a file.
+        let mut add = |hash: u64| *sum = sum.wrapping_add(hash);
+        if piece.begins {
+            add(hash_of((meta.mode, meta.uid, meta.gid)));
+        }
+        if let Kind::File(body) = kind {
+            *bytes = body.size;
+            body.chunks(part.manifest.chunk_bytes).for_each(|it| add(hash_of((it.index, it.id.0))));
+        } else {
+            add(hash_of(format!("{kind:?}")));
+        }
+    }
 }
 
 fn hash_of(value: impl std::hash::Hash) -> u64 {
@@ -104,7 +141,12 @@ fn hash_of(value: impl std::hash::Hash) -> u64 {
     hasher.finish()
 }
 
-fn compare(mut present: Files, wanted: Files) -> Changes {
+/// None stands for too many files.
+fn compare(present: Option<Files>, wanted: Option<Files>) -> Changes {
+    let Some((mut present, wanted)) = present.zip(wanted) else {
+        return Changes { is_too_large: true, ..Changes::default() };
+    };
+
     let file =
         |path: &[u8], bytes| File { path: String::from_utf8_lossy(path).into_owned(), bytes };
     let mut changes = Changes::default();

@@ -1,7 +1,5 @@
 //! The history: a service returns to any second.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use hedgerow_sys::clock::unix_now;
 
 use super::*;

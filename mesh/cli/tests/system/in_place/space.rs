@@ -159,6 +159,12 @@ fn a_restore_from_a_backup_needs_space_only_for_what_differs() {
     write(&cluster, 1, &format!("head -c 10M /dev/urandom > clip; sync clip; {OVERWRITE}"));
     let replaced = content(&live_folder(&cluster, 1));
     let restore = ["restore", "notes", "--from", &backups, "--yes", "--passphrase-file", &phrase];
+    let preview = cluster.boards[0].json(&[&restore[..], &["--dry-run"]].concat());
+    let first_path = |kind: &str| preview["changes"][0][kind][0]["path"].as_str();
+    let paths = ["added", "changed", "removed"].map(first_path);
+    assert_eq!(paths, [None, Some("data"), Some("clip")], "{preview}");
+    assert!(content(&live_folder(&cluster, 1)) == replaced);
+
     let said = cluster.boards[0].text(&restore).out;
     assert!(content(&live_folder(&cluster, 1)) == saved);
 
