@@ -65,10 +65,11 @@ impl OldLogs {
     }
 
     /// Segments are kept from now on.
-    pub(crate) fn turn_on(&self) -> io::Result<()> {
+    pub(crate) fn turn_on(&mut self) -> io::Result<()> {
         match DirBuilder::new().mode(0o700).create(self.folder.history()) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            created => created,
+            // The outlines are those of a store that was removed.
+            created => created.map(|()| self.outlines.clear()),
         }
     }
 

@@ -1,14 +1,16 @@
 //! Stores the log of this board's own service as history, while no other board receives it.
 //!
-//! It does that as a standby would: compressed, and with few syncs. The file server keeps the records in memory meanwhile, so
-//! they reach the disk only once.
+//! It does that as a standby would: compressed, and with few syncs. Unless a target is expected back, the file server keeps the
+//! records in memory, so they reach the disk only once.
 
 use std::fs::{self, File};
-use std::io;
-use std::sync::Mutex;
+use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use hedgerow_replication::log::{self, Inbox, Position};
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_sys::files::sync_folder;
 
 use super::messages::BATCH_BYTES;
 use crate::disk::is_nearly_full;
@@ -47,10 +49,10 @@ impl Site {
     /// Makes the log durable in the history up to `end`, which the file server must have flushed. Blocks.
     pub(crate) fn record_log(&self, end: Position) -> Recorded {
         let (folder, mut inbox) = (self.log_folder(), locked(&self.recorder.inbox));
+        let segment = fs::metadata(folder.segments().join(end.state.to_string())).ok();
+        let segment = segment.filter(|_| end.state.epoch != 0 && folder.history().exists());
         let is_wanted = self.recorder.is_on.load(Ordering::Relaxed)
-            && end.state.epoch != 0
-            && folder.history().exists()
-            && folder.segments().join(end.state.to_string()).exists()
+            && segment.is_some()
             && !is_nearly_full(self.folder());
 
         // The history may have been turned off and on again.
@@ -62,26 +64,41 @@ impl Site {
         });
 
         folder.link_to_history();
-        let Some(inbox) = &mut *inbox else {
+        match &mut *inbox {
+            Some(inbox) => inbox.remove_before(end.state),
             // After an error, the next call removes them.
-            let _ = log::remove_before(&folder.recording(), end.state);
-            return Recorded::Off;
+            None => drop(log::remove_before(&folder.recording(), end.state)),
+        }
+
+        // No inbox has a file before the first change, but the history of an idle service begins with its state.
+        let create_empty = || {
+            let path = folder.history().join(end.state.to_string());
+            File::options().append(true).create(true).open(path)
         };
-        inbox.remove_before(end.state);
-        if inbox.end() >= end { Recorded::All } else { Recorded::Gap }
+        match &*inbox {
+            _ if segment.is_some_and(|it| it.len() == 0) && create_empty().is_ok() => Recorded::All,
+            Some(inbox) if inbox.end() >= end => Recorded::All,
+            Some(_) => Recorded::Gap,
+            None => Recorded::Off,
+        }
+    }
+
+    /// An earlier agent may have begun a segment. Otherwise the inbox begins at `end`.
+    fn open_recording(&self, end: Position) -> io::Result<Inbox> {
+        let folder = self.log_folder().recording();
+        match fs::create_dir(&folder) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            _ => sync_folder(&folder)?,
+        }
+
+        let begun = log::segments(&folder)?.pop().map(|(id, _)| id);
+        let first = begun.filter(|id| *id <= end.state).unwrap_or(end.state);
+        Inbox::open_on(Arc::new(OsVfs::at(folder)), first).map_err(io::Error::other)
     }
 
     fn append_up_to(&self, end: Position, open: Option<Inbox>) -> io::Result<Inbox> {
-        let (folder, segments) = (self.log_folder(), self.log_folder().segments());
-        let mut inbox = match open {
-            Some(inbox) => inbox,
-            None => {
-                // An earlier agent may have begun a segment.
-                let begun = log::segments(&folder.recording())?.pop().map(|(id, _)| id);
-                let first = begun.filter(|id| *id <= end.state).unwrap_or(end.state);
-                Inbox::open(&folder.recording(), first).map_err(io::Error::other)?
-            }
-        };
+        let segments = self.log_folder().segments();
+        let mut inbox = open.map_or_else(|| self.open_recording(end), Ok)?;
         inbox.set_compression(self.may_compress());
 
         while inbox.end() < end {
@@ -98,13 +115,9 @@ impl Site {
                 }
             }
         }
-        inbox.sync().map_err(io::Error::other)?;
 
-        // An inbox has no file before the first change, but the history of an idle service begins with its state.
-        let name = end.state.to_string();
-        if fs::metadata(segments.join(&name))?.len() == 0 {
-            File::options().append(true).create(true).open(folder.history().join(name))?;
-        }
+        // With zeros ahead, most of these frequent syncs need no commit of the file system's journal.
+        inbox.sync().map_err(io::Error::other)?;
         Ok(inbox)
     }
 }
@@ -143,6 +156,7 @@ mod tests {
         writer.use_memory(true);
         writer.cut(state(1));
 
+        assert_eq!(site.record_log(Position::of(state(1))), Recorded::All, "nothing has changed");
         let end = write(&mut writer, 10);
         assert_eq!(site.record_log(end), Recorded::Off);
         site.recorder.set_on(true);

@@ -1,6 +1,6 @@
 //! Keeps the write log as history, with the states that it follows, and removes both when they are too old.
 //!
-//! The board that has the log on its disk keeps it: the standby, or an active without one.
+//! The standby keeps it, or an active without one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

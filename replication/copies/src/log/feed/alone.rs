@@ -38,7 +38,7 @@ impl Feed {
     pub(super) async fn keep_lone_log(self: Arc<Self>, requests: broadcast::Sender<Instance>) {
         let (mut last_end, mut due) = (None, Instant::now() + STATE_INTERVAL);
         let (mut retry_at, mut retry_delay, mut upload_pauses) = (Instant::now(), PAUSE, 0);
-        let mut has_gap = false;
+        let mut recorded = Recorded::All;
         loop {
             sleep(PAUSE).await;
             let Some(LoneLog { end, is_bypassed, wants_state }) = self.lone_log() else {
@@ -52,12 +52,16 @@ impl Feed {
                 let now = Instant::now();
                 (due, retry_at, retry_delay, upload_pauses) = (now + STATE_INTERVAL, now, PAUSE, 0);
             }
-            if end != before {
+            // The history may have become possible since.
+            if end != before || recorded == Recorded::Off {
                 let feed = self.clone();
-                has_gap = spawn_blocking(move || feed.record_and_release()).await.unwrap_or(false);
+                recorded = spawn_blocking(move || feed.record_and_release())
+                    .await
+                    .unwrap_or(Recorded::Off);
             }
 
             let (has_changes, now) = (end.is_some_and(|end| end.offset > 0), Instant::now());
+            let has_gap = recorded == Recorded::Gap;
             let is_wanted = wants_state || has_gap || is_bypassed || has_changes && now >= due;
             if is_bypassed && end != before && upload_pauses < UPLOAD_PAUSES_MAX {
                 upload_pauses += 1;
@@ -67,7 +71,11 @@ impl Feed {
                 retry_delay = RETRY_DELAY_MAX.min(2 * retry_delay);
                 retry_at = now + retry_delay;
             } else if is_wanted || has_changes {
-                let until = if is_wanted { retry_at } else { due };
+                let until = match recorded {
+                    _ if is_wanted => retry_at,
+                    Recorded::Off => due.min(now + RETRY_DELAY_MAX),
+                    Recorded::All | Recorded::Gap => due,
+                };
                 let _ = timeout_at(until, self.alone.notified()).await;
             } else {
                 self.alone.notified().await;
@@ -82,9 +90,11 @@ impl Feed {
         shared.is_alone().then_some(LoneLog { end, is_bypassed: ledger.is_bypassed(), wants_state })
     }
 
-    /// Moves the new records from the memory into the history. Returns whether that has a gap. Blocks.
-    fn record_and_release(&self) -> bool {
-        let Some(end) = self.shared().ledger.sendable_end().map(for_log) else { return false };
+    /// Moves the new records from the memory into the history. Blocks.
+    fn record_and_release(&self) -> Recorded {
+        let Some(end) = self.shared().ledger.sendable_end().map(for_log) else {
+            return Recorded::Off;
+        };
         let recorded = self.record(end);
 
         // A target that is away may still ask for them.
@@ -92,7 +102,7 @@ impl Feed {
             // After an error, the memory stays full, and the log continues on the disk.
             let _ = log::memory::release(&self.folder.segments(), end);
         }
-        recorded == Recorded::Gap
+        recorded
     }
 
     /// Blocks.
