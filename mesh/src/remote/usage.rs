@@ -30,6 +30,9 @@ pub struct InstanceUsage {
     pub role: String,
     /// Its present files.
     pub data_bytes: u64,
+    /// Whether they are on another disk. Only that board knows it.
+    #[serde(skip)]
+    pub is_on_other_disk: bool,
     /// Its stored states and old logs. None: there are too many files to count.
     pub history_bytes: Option<u64>,
     /// The part of each volume in `data_bytes`. A service without containers has one, with the name of its state folder.

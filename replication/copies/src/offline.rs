@@ -20,7 +20,7 @@ use hedgerow_replication::{CkptId, Store};
 use hedgerow_volume::parts::{Kept, Parts, Source, Whole};
 use hedgerow_volume::volume::{Held, Offline};
 
-pub use self::space::{folder_bytes, stored_bytes};
+pub use self::space::{folder_bytes, is_on_other_disk, stored_bytes};
 use self::tail::{WithTail, scratch};
 pub use crate::in_place::open::open_offline as open_volume;
 use crate::kept::undo_list::UndoList;

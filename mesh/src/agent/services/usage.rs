@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hedgerow_copies::aside::walk;
-use hedgerow_copies::offline::{folder_bytes, stored_bytes};
+use hedgerow_copies::offline::{folder_bytes, is_on_other_disk, stored_bytes};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::order::Instance;
 use hedgerow_sys::beneath::Folder;
@@ -27,26 +27,32 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 50;
 
-/// The last sentence about what takes most of the disk, and until when it is used. Cheap to clone.
+/// The last result of [`Client::largest_user`]. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LargestUser(Arc<Mutex<Option<(String, Instant)>>>);
+pub(super) struct LargestUser(Arc<Mutex<Option<Measured>>>);
+
+#[derive(Debug)]
+struct Measured {
+    sentence: Option<String>,
+    valid_until: Instant,
+}
 
 /// An instance, the role of this board for it, and the name of its state folder if this board has its order.
 type Known = (Instance, &'static str, Option<String>);
 
 impl Client {
-    /// Says what takes most of the disk. None: that is still being measured.
+    /// Says what takes most of the disk. None: that is unknown, or still being measured.
     pub(super) async fn largest_user(&self) -> Option<String> {
         let mut known = self.services.largest_user.0.clone().try_lock_owned().ok()?;
         let client = self.clone();
         let measured = spawn(async move {
             let began = Instant::now();
-            if known.as_ref().is_none_or(|(_, until)| began >= *until) {
-                let text = name_largest(&client.usage().await.ok()?);
-                *known =
-                    Some((text, Instant::now() + PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)));
+            if known.as_ref().is_none_or(|it| began >= it.valid_until) {
+                let sentence = name_largest(&client.usage().await.ok()?);
+                let valid_until = Instant::now() + PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+                *known = Some(Measured { sentence, valid_until });
             }
-            known.as_ref().map(|(text, _)| text.clone())
+            known.as_ref()?.sentence.clone()
         });
         timeout(ANSWER_TIMEOUT, measured).await.ok()?.ok()?
     }
@@ -90,7 +96,8 @@ impl Client {
 /// None: the board has nothing of the instance.
 fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage> {
     let store = Home::at(home).store(&instance);
-    let mut volumes = folder_bytes(&store, &home.join(SERVICES).join(instance.to_string()));
+    let service = home.join(SERVICES).join(instance.to_string());
+    let mut volumes = folder_bytes(&store, &service);
     let (data_bytes, history_bytes) = (volumes.values().sum(), stored_bytes(&store));
 
     match state {
@@ -104,16 +111,25 @@ fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage>
     let is_here =
         data_bytes > 0 || history_bytes != Some(0) || role == "active" && !volumes.is_empty();
     let (instance, role) = (instance.to_string(), role.to_owned());
-    is_here.then_some(InstanceUsage { instance, role, data_bytes, history_bytes, volumes })
+    let is_on_other_disk = is_on_other_disk(&store, &service);
+    is_here.then_some(InstanceUsage {
+        instance,
+        role,
+        data_bytes,
+        is_on_other_disk,
+        history_bytes,
+        volumes,
+    })
 }
 
-fn name_largest(usage: &BoardUsage) -> String {
+/// None: a history has too many files to count.
+fn name_largest(usage: &BoardUsage) -> Option<String> {
     let mut users = vec![
         (usage.images_bytes, "images".to_owned()),
         (usage.set_aside_bytes, "data that is set aside".to_owned()),
     ];
     for it in &usage.instances {
-        let bytes = it.data_bytes + it.history_bytes.unwrap_or(0);
+        let bytes = it.history_bytes? + if it.is_on_other_disk { 0 } else { it.data_bytes };
         users.push((bytes, format!("the service {}", it.instance)));
     }
 
@@ -121,8 +137,8 @@ fn name_largest(usage: &BoardUsage) -> String {
     let other_bytes = usage.disk_bytes.saturating_sub(usage.free_bytes + own_bytes);
     users.push((other_bytes, "other files than those of services".to_owned()));
 
-    let (bytes, user) = users.into_iter().max().unwrap_or_default();
-    format!("The largest part, {} MiB, is used by {user}", bytes >> 20)
+    let (bytes, user) = users.into_iter().max()?;
+    Some(format!("The largest part, {} MiB, is used by {user}", bytes >> 20))
 }
 
 #[cfg(test)]
@@ -131,14 +147,19 @@ mod tests {
 
     #[test]
     fn the_largest_user_may_be_another_program() {
-        let named = |disk_mib: u64| {
-            let instance = "photos".to_owned();
-            let photos =
-                InstanceUsage { instance, data_bytes: 60 << 20, ..InstanceUsage::default() };
+        let named = |disk_mib: u64, is_on_other_disk| {
+            let photos = InstanceUsage {
+                instance: "photos".to_owned(),
+                data_bytes: 60 << 20,
+                is_on_other_disk,
+                history_bytes: Some(0),
+                ..InstanceUsage::default()
+            };
             let (disk_bytes, instances) = (disk_mib << 20, vec![photos]);
-            name_largest(&BoardUsage { disk_bytes, instances, ..BoardUsage::default() })
+            name_largest(&BoardUsage { disk_bytes, instances, ..BoardUsage::default() }).unwrap()
         };
-        assert!(named(100).ends_with("60 MiB, is used by the service photos"));
-        assert!(named(200).contains("140 MiB, is used by other files"));
+        assert!(named(100, false).ends_with("60 MiB, is used by the service photos"));
+        assert!(named(200, false).contains("140 MiB, is used by other files"));
+        assert!(named(100, true).contains("100 MiB, is used by other files"));
     }
 }

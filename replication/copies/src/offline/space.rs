@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Status};
 use hedgerow_volume::guard::HISTORY;
 
 use crate::aside::walk;
@@ -21,16 +21,10 @@ const TIME_MAX: Duration = Duration::from_secs(if cfg!(test) { 600 } else { 1 })
 
 /// The space of each entry at the top of the state folder of `service`, and of the standby's folder in `store`. Blocks.
 pub fn folder_bytes(store: &Path, service: &Path) -> BTreeMap<String, u64> {
-    let server = LogFolder::in_store(store).control().ok().flatten();
-    let state = match server {
-        Some(server) => server.backing().ok(),
-        // A call below the mount of a file server can wait for the agent.
-        None if links::is_served(service) => None,
-        None => links::started_in(service).and_then(|path| Folder::open_real(path).ok()),
-    };
-
     let mut all = BTreeMap::new();
-    for folder in state.into_iter().chain(Folder::open(home(store).join(FOLDER))) {
+    for folder in
+        state_folder(store, service).into_iter().chain(Folder::open(home(store).join(FOLDER)))
+    {
         for name in folder.list().into_iter().flatten().map_while(Result::ok) {
             let bytes = walk::disk_bytes(&folder, Path::new(&name));
             let name = if all.len() < NAMES_MAX { name.to_string_lossy() } else { "".into() };
@@ -38,6 +32,24 @@ pub fn folder_bytes(store: &Path, service: &Path) -> BTreeMap<String, u64> {
         }
     }
     all
+}
+
+/// Whether the state folder of `service` is on another disk than its `store`. Blocks.
+pub fn is_on_other_disk(store: &Path, service: &Path) -> bool {
+    let device = |folder: Folder| Status::of(folder).ok().map(|status| status.device);
+    let stores = Folder::open(store.parent().unwrap_or(store)).ok();
+    let devices = state_folder(store, service).and_then(device).zip(stores.and_then(device));
+    devices.is_some_and(|(state, stores)| state != stores)
+}
+
+fn state_folder(store: &Path, service: &Path) -> Option<Folder> {
+    let server = LogFolder::in_store(store).control().ok().flatten();
+    match server {
+        Some(server) => server.backing().ok(),
+        // A call below the mount of a file server can wait for the agent.
+        None if links::is_served(service) => None,
+        None => links::started_in(service).and_then(|path| Folder::open_real(path).ok()),
+    }
 }
 
 /// The space of the states of both kinds, without the folder that has the present files. None: unknown. Blocks.
