@@ -68,7 +68,11 @@ impl Listing {
         let mut listing: Self = serde_json::from_slice(&json).ok()?;
         for states in [&mut listing.states, &mut listing.before_takeovers] {
             states.retain(|it| it.id.is_given());
-            states.drain(..states.len().saturating_sub(UNDO_STATES_MAX));
+            // A state from before a restore stays until `prune`, however many follow.
+            let oldest = ..states.len().saturating_sub(UNDO_STATES_MAX);
+            states
+                .extract_if(oldest, |it| !listing.before_restores.contains(&it.id))
+                .for_each(drop);
         }
         Some(listing)
     }
