@@ -71,7 +71,7 @@ impl LogFolder {
         self.0.with_file_name(VOLUME).join(hedgerow_volume::guard::HISTORY)
     }
 
-    /// The folder with the segment that the [recorder](crate::log::recorder) writes.
+    /// The folder with the segment that the [recorder](crate::site::recorder) writes.
     pub(crate) fn recording(&self) -> PathBuf {
         self.history().join(RECORDING)
     }

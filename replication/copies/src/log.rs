@@ -22,7 +22,6 @@ mod messages;
 mod push;
 mod reader;
 mod receive;
-pub(crate) mod recorder;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,6 @@
 //! Where one instance has its data on this board, and how its store reaches the node.
 
+pub(crate) mod recorder;
 pub(crate) mod suitable;
 
 use std::fs;
@@ -17,8 +18,8 @@ use tokio::sync::mpsc;
 use crate::aside::{Aside, STORE_REASON, Why, open_parent, take_folder};
 use crate::board::Board;
 use crate::layout::{FOLDER, INDEX, LIVE, LogFolder, home};
-use crate::log::recorder::Recorder;
 use crate::progress::{Meter, Phase};
+use crate::site::recorder::Recorder;
 use crate::state::ckpt;
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.

@@ -11,6 +11,7 @@ mod legacy;
 mod older;
 mod outdated;
 mod places;
+mod recorder;
 mod removals;
 mod scrub;
 mod transfer;

@@ -1,4 +1,4 @@
-//! Keeps the history while no board receives the log: drives the [recorder](crate::log::recorder), and asks for states.
+//! Keeps the history while no board receives the log: drives the [recorder](crate::site::recorder), and asks for states.
 //!
 //! The node captures only for its targets. It cannot tell whether a state would be in place, and only those are cheap.
 
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Feed, ledger_time};
 use crate::log::ends::for_log;
-use crate::log::recorder::Recorded;
+use crate::site::recorder::Recorded;
 
 /// The time between two looks at a log that changes. A power cut costs the history about this much.
 const PAUSE: Duration = Duration::from_secs(1);
