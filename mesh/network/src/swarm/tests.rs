@@ -387,20 +387,22 @@ async fn dial_with_wrong_id(listen: &str) {
     let (mut a, b) = (Node::new(1, listen).await, Node::new(2, listen).await);
     let somebody_else = Keypair::from_seed(&[9; 32]).public();
     assert!(a.swarm.dial(somebody_else, b.swarm.listen_addresses()));
-    let (found, at) = a
-        .wait(|event| match event {
-            SwarmEvent::Discovered { peer, address } => Some((peer, address)),
+
+    // The two events take different queues, so either may come first.
+    let (mut discovered, mut failed) = (None, None);
+    while discovered.is_none() || failed.is_none() {
+        match a.wait(Some).await {
+            SwarmEvent::Discovered { peer, address } => discovered = Some((peer, address)),
+            SwarmEvent::DialFailed { peer, reason } => {
+                eprintln!("the dial has failed: {reason}");
+                failed = Some(peer);
+            }
             SwarmEvent::Connected { peer, .. } => panic!("connected to {peer}"),
-            _ => None,
-        })
-        .await;
-    let failed = a
-        .wait(|event| match event {
-            SwarmEvent::DialFailed { peer, .. } => Some(peer),
-            SwarmEvent::Connected { peer, .. } => panic!("connected to {peer}"),
-            _ => None,
-        })
-        .await;
+            _ => {}
+        }
+    }
+
+    let ((found, at), failed) = discovered.zip(failed).unwrap();
     assert_eq!(failed, somebody_else);
     assert_eq!(found, b.id, "the error names the peer that answered there");
     assert!(b.swarm.listen_addresses().contains(&at), "{at}");
