@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hedgerow_copies::state::parse_state;
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::Verb;
@@ -117,6 +118,26 @@ pub(super) async fn await_confirmation(
         warn_unconfirmed(session, view, &why);
     }
     Ok(confirmed)
+}
+
+/// Lets the board that has confirmed a checkpoint keep it, too. The error says why it does not.
+pub(super) async fn pin_on_standby(
+    session: &Session,
+    confirmed: &Confirmed,
+) -> std::result::Result<(), String> {
+    let Confirmed { instance, standby: Some(standby), checkpoint: Some(state), .. } = confirmed
+    else {
+        return Ok(());
+    };
+    let nodes = session.board.status().await.map_err(|why| why.to_string())?.nodes;
+    let board = find_up(&nodes, standby).ok_or_else(|| format!("{standby} is not up"))?;
+    let state = parse_state(state).ok_or_else(|| format!("{state} is no state"))?;
+
+    let request = Request { awaits_checkpoint: false, pins: Some(state) };
+    let answer =
+        session.first_answer::<Report>(board.node, instance, Verb::Confirm, &request).await;
+    let answer = answer.map_err(|why| why.to_string())?;
+    answer.map(drop).map_err(|why| format!("{standby} cannot keep it: {}", clean(&why.message)))
 }
 
 fn warn_unconfirmed(session: &Session, view: &InstanceView, why: &str) {

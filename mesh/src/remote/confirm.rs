@@ -1,5 +1,6 @@
 //! The messages of `Verb::Confirm`. The active sends [`Report::Waiting`] at once and then regularly, until it is done.
 
+use hedgerow_core::state::table::CheckpointId;
 use serde::{Deserialize, Serialize};
 
 /// The code of the error if the data could not be made safe.
@@ -11,6 +12,8 @@ pub(crate) const NOT_COPIED: &str = "not-copied";
 pub(crate) struct Request {
     /// Whether an order for a checkpoint follows the first report.
     pub(crate) awaits_checkpoint: bool,
+    /// The target is the standby, and only keeps this state as a checkpoint.
+    pub(crate) pins: Option<CheckpointId>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

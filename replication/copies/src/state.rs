@@ -144,3 +144,9 @@ pub fn ckpt(id: CheckpointId) -> CkptId {
 pub fn to_checkpoint_id(ckpt: CkptId) -> CheckpointId {
     CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
 }
+
+/// Reads a name such as `3.17`.
+pub fn parse_state(name: &str) -> Option<CheckpointId> {
+    let (epoch, seq) = name.split_once('.')?;
+    Some(CheckpointId { epoch: Epoch(epoch.parse().ok()?), seq: seq.parse().ok()? })
+}

@@ -70,6 +70,26 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
 }
 
 #[test]
+fn a_checkpoint_outlasts_the_board_that_has_made_it() {
+    let text = format!("keep_states = {{ hourly = 0, daily = 0 }}\n{NOTES}");
+    let Some(mut cluster) = Cluster::with(DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text), "--drill", "off"]);
+    let (first, second) = protected(&cluster);
+    write(&cluster, first, SMALL_FILES);
+    let (old, at) = (content(&live_folder(&cluster, first)), checkpoint(&cluster.boards[0]));
+    for number in 0..4 {
+        write(&cluster, first, &format!("echo {number} > word; sync word"));
+        cluster.boards[0].json(&["stop", "notes"]);
+        cluster.boards[0].json(&["start", "notes"]);
+    }
+
+    protected(&cluster);
+    cluster.cut_power(first);
+    until_runs_on(&cluster, second);
+    assert!(exported(&cluster.boards[0], &["--at", &at]) == old);
+}
+
+#[test]
 fn a_former_active_that_takes_its_service_back_has_its_last_fsyncs() {
     let Some((mut cluster, first, second)) = with_fsync_after_state() else { return };
     cluster.cut_power(first);

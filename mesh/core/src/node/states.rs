@@ -92,6 +92,12 @@ impl Node {
         parts.failover.check_abilities_soon(now);
     }
 
+    /// Whether the store of this board has this state.
+    #[doc(hidden)]
+    pub fn holds_state(&self, instance: &Instance, state: CheckpointId) -> bool {
+        self.holdings.own(instance).any(|id| id == state)
+    }
+
     pub(super) fn on_history_too_large(
         &mut self,
         now: Time,

@@ -7,9 +7,10 @@ use hedgerow_copies::queue::Queue;
 use hedgerow_copies::state::ckpt;
 use hedgerow_copies::storage::capture::open_present;
 use hedgerow_core::base::id::Epoch;
-use hedgerow_core::interface::io::ReplyError;
+use hedgerow_core::interface::io::{Input, ReplyError};
 use hedgerow_core::node::confirmation::{CopyTarget, LocalData};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
 use tokio::sync::watch;
@@ -49,6 +50,10 @@ impl Client {
         request: Request,
         pipe: Pipe<'_>,
     ) -> Result<()> {
+        if let Some(state) = request.pins {
+            self.pin_checkpoint(name, state).await?;
+            return pipe.send_json(&Report::Done(Confirmed::default())).await;
+        }
         let Some(subject) = self.subject(name).await? else {
             return pipe.send_json(&Report::Done(Confirmed::default())).await;
         };
@@ -63,6 +68,21 @@ impl Client {
                 return pipe.send_json(&Report::Done(confirmed?)).await;
             }
         }
+    }
+
+    /// Keeps a state that this board has received, as the active keeps its checkpoints.
+    async fn pin_checkpoint(&self, name: &Name, state: CheckpointId) -> Result<()> {
+        let name = name.clone();
+        let found = self.query(move |services, node| {
+            let instance = node.directory().instance_named(&name);
+            let is_here = node.holds_state(&instance, state);
+            is_here.then(|| (instance, services.copies.inputs()))
+        });
+        let replaced = || failed("it has only newer states");
+        let (instance, inputs) = found.await.map_err(failed)?.ok_or_else(replaced)?;
+
+        // This input pins any state. Its type is released, and can get no further variant.
+        inputs.send(Input::Emptied { instance, state }).await.map_err(failed)
     }
 
     /// Why the next start of a stopped instance would not find files that are put into its folder now.

@@ -40,11 +40,15 @@ impl Orders {
             return self.order(order).await.map(|_| Confirmed::default());
         };
         // The master answers before the active has the order. So the active must already wait for it.
-        let asked =
-            confirm::ask_to_confirm(&self.session, &view, Request { awaits_checkpoint: true })
-                .await;
+        let request = Request { awaits_checkpoint: true, pins: None };
+        let asked = confirm::ask_to_confirm(&self.session, &view, request).await;
         self.order(order).await?;
-        confirm::await_confirmation(&self.session, &view, asked?).await
+
+        let confirmed = confirm::await_confirmation(&self.session, &view, asked?).await?;
+        if let Err(why) = confirm::pin_on_standby(&self.session, &confirmed).await {
+            self.session.warn(&format!("only {} keeps this checkpoint: {why}", view.active));
+        }
+        Ok(confirmed)
     }
 
     /// Opens a state of an instance such as `web` or `web.2`. It comes from the active, else from the standby or another board.

@@ -5,7 +5,7 @@
 //! time, but the data of that time does not descend from them. So the search follows the rewinds backwards.
 
 use hedgerow::control::schema::{BoardRole, ExtendedStatesView, RewindView, UndoStateView};
-use hedgerow_copies::state::{ckpt, to_checkpoint_id};
+use hedgerow_copies::state::{ckpt, parse_state, to_checkpoint_id};
 use hedgerow_copies::storage::seconds::Point;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::StateView;
@@ -45,7 +45,7 @@ impl Target {
         id: CheckpointId,
         stored: Option<&StateView>,
     ) -> Self {
-        let has_id = |it: &&UndoStateView| parse(&it.state) == Some(id);
+        let has_id = |it: &&UndoStateView| parse_state(&it.state) == Some(id);
         let kept = listed.and_then(|it| it.before_updates.iter().find(has_id));
         let left_behind =
             listed.and_then(|it| it.undo_states().find(has_id)).filter(|_| kept.is_none());
@@ -82,9 +82,9 @@ pub(super) async fn choose_for(
     {
         Some(mut found) => {
             let ancestor = to_checkpoint_id(found.point.end.state);
-            let mut ids = listed.states.iter().filter_map(|it| parse(&it.state));
-            if found.is_current && ids.all(|id| id <= ancestor) {
-                // The log is still open, so nothing has changed since its end.
+            let mut ids = listed.states.iter().filter_map(|it| parse_state(&it.state));
+            if undone.is_some() || found.is_current && ids.all(|id| id <= ancestor) {
+                // Nothing has changed since the end of the log.
                 found.point.at = time.min(unix_now());
             } else if found.point.at < time {
                 let (from, to) = (at::local(found.point.at), at::local(time));
@@ -137,7 +137,7 @@ pub(super) fn choose(listed: &ExtendedStatesView, time: u64) -> Result<Chosen, N
         }
 
         // The name of an uploaded state says nothing about its ancestors.
-        let captured = parse(&rewind.state).filter(|id| !id.is_given());
+        let captured = parse_state(&rewind.state).filter(|id| !id.is_given());
         limit = captured.ok_or(NoState::BaseIsGone(rewind.at))?;
         last_rewind = Some(rewind.at);
     }
@@ -155,7 +155,7 @@ pub(super) fn choose(listed: &ExtendedStatesView, time: u64) -> Result<Chosen, N
 /// The newest state from before an update that is not from after `time`.
 fn before_update(listed: &ExtendedStatesView, time: u64) -> Option<Chosen> {
     let kept = listed.before_updates.iter().filter(|it| it.at <= time).max_by_key(|it| it.at)?;
-    Some(Chosen { id: parse(&kept.state)?, stored: None })
+    Some(Chosen { id: parse_state(&kept.state)?, stored: None })
 }
 
 /// The newest of these states that is not from after `time`, if possible on the board that runs the service.
@@ -165,7 +165,7 @@ fn newest(
     counts: impl Fn(CheckpointId) -> bool,
 ) -> Option<Chosen> {
     let newest_on = |role: &str| {
-        let dated = states.iter().filter_map(|it| Some((it.at?, parse(&it.state)?, it)));
+        let dated = states.iter().filter_map(|it| Some((it.at?, parse_state(&it.state)?, it)));
         let fitting = dated.filter(|(at, id, it)| *at <= time && counts(*id) && it.role == role);
         fitting.max_by_key(|(at, id, _)| (*at, *id))
     };
@@ -179,21 +179,16 @@ fn newest(
 
 /// The state to which a rewind has returned, if a board still has it.
 fn base(listed: &ExtendedStatesView, rewind: &RewindView) -> Option<Chosen> {
-    let id = parse(&rewind.state)?;
+    let id = parse_state(&rewind.state)?;
     let stored = listed.states.iter().find(|it| it.state == rewind.state).cloned();
     let is_kept = listed.before_updates.iter().any(|it| it.state == rewind.state);
     (stored.is_some() || is_kept).then_some(Chosen { id, stored })
 }
 
-pub(super) fn parse(name: &str) -> Option<CheckpointId> {
-    let (epoch, seq) = name.split_once('.')?;
-    Some(CheckpointId { epoch: Epoch(epoch.parse().ok()?), seq: seq.parse().ok()? })
-}
-
 /// Warns if a rewind after `time` has discarded the chosen state, because such data is often the damaged one.
 fn warning(listed: &ExtendedStatesView, time: u64, chosen: CheckpointId) -> Option<String> {
     let discards = |rewind: &&RewindView| {
-        let base = parse(&rewind.state).unwrap_or_default();
+        let base = parse_state(&rewind.state).unwrap_or_default();
         let kept = listed.before_updates.iter().find(|it| it.state == rewind.state);
         let is_ancestor = kept.map_or(chosen <= base, |kept| time <= kept.at);
         rewind.at > time && !is_ancestor

@@ -1,12 +1,12 @@
 //! `restore`: starts a service again from an older state.
 
 use hedgerow::control::schema::{ExtendedStatesView, UndoStateView};
-use hedgerow_copies::state::ckpt;
+use hedgerow_copies::state::{ckpt, parse_state};
 use serde::Serialize;
 
 use super::ask;
 use super::at::{self, At};
-use super::by_time::{self, Target, parse};
+use super::by_time::{self, Target};
 use super::changes::{self, Changes};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -82,11 +82,11 @@ impl Restore {
     pub(crate) async fn changes(&self, context: &Context) -> Outcome<Changes> {
         // A state of the present data would push the second newest one out, unless something else keeps that.
         let states = self.listed.iter().flat_map(|it| &it.states);
-        let mut ids = Vec::from_iter(states.clone().filter_map(|it| parse(&it.state)));
+        let mut ids = Vec::from_iter(states.clone().filter_map(|it| parse_state(&it.state)));
         ids.sort_unstable();
         ids.dedup();
         let id = self.target.id;
-        let is_pinned = states.filter(|it| it.pinned).any(|it| parse(&it.state) == Some(id));
+        let is_pinned = states.filter(|it| it.pinned).any(|it| parse_state(&it.state) == Some(id));
         let is_at_risk =
             !id.is_given() && !is_pinned && ids.iter().rev().take(2).any(|it| *it == id);
 
