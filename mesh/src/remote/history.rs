@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Request {
     /// Send the point for the unix second `at`, if there is one. `now` is by the same clock.
     Find { at: u64, now: u64 },
+    /// Send the last point before this epoch, if there is one.
+    FindEnd { before_epoch: u64 },
     /// Make a state of a point that it has found, and send the id.
     Keep(Point),
 }

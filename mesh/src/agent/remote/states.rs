@@ -111,6 +111,10 @@ pub(super) async fn use_history(task: &ServiceTask, client: &Client, pipe: Pipe<
             let point = working.keep_alive(client.find_point(&task.service, at, now)).await??;
             pipe.send_json(&point).await?;
         }
+        history::Request::FindEnd { before_epoch } => {
+            let point = working.keep_alive(client.find_end(&task.service, before_epoch)).await??;
+            pipe.send_json(&point).await?;
+        }
         history::Request::Keep(point) => {
             let id = working.keep_alive(client.keep_point(&task.service, point)).await??;
             pipe.send_json(&id).await?;

@@ -135,6 +135,17 @@ impl Client {
             .map_err(failed)
     }
 
+    /// Serves [`Request::FindEnd`](crate::remote::history::Request::FindEnd).
+    pub(in crate::agent) async fn find_end(
+        &self,
+        name: &Name,
+        before_epoch: u64,
+    ) -> Result<Option<Point>> {
+        let Some(queue) = self.store_queue(name).await? else { return Ok(None) };
+        let found = queue.run(move |worker| worker.storage.find_end(before_epoch));
+        found.await.map_err(failed)?.map_err(failed)
+    }
+
     /// Serves [`Request::Keep`](crate::remote::history::Request::Keep).
     pub(in crate::agent) async fn keep_point(
         &self,

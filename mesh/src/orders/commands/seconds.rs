@@ -40,12 +40,21 @@ impl Orders {
     /// This computer has no operator's key.
     #[doc(hidden)]
     pub async fn find_second(&self, instance: &str, at: u64) -> Result<Option<FoundSecond>> {
+        self.find_point(instance, Request::Find { at, now: unix_now() }).await
+    }
+
+    /// As [`Self::find_second`], for the end of all that was written before this epoch.
+    #[doc(hidden)]
+    pub async fn find_end(&self, instance: &str, before_epoch: u64) -> Result<Option<FoundSecond>> {
+        self.find_point(instance, Request::FindEnd { before_epoch }).await
+    }
+
+    async fn find_point(&self, instance: &str, request: Request) -> Result<Option<FoundSecond>> {
         let Some(view) = self.instances_of(instance).await?.into_iter().next() else {
             return Ok(None);
         };
         let Boards { own, others } = boards_for(&self.session, std::slice::from_ref(&view)).await?;
         let (boards, instance) = (own.iter().chain(&others).take(BOARDS_MAX), &view.instance);
-        let request = Request::Find { at, now: unix_now() };
         let ask = |board| {
             timeout(FIND_TIMEOUT, self.use_history::<Option<Point>>(board, instance, request))
         };

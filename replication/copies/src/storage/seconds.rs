@@ -115,6 +115,18 @@ impl Storage {
         Ok(Some(Point { base: chain.base, end, at, is_exact, is_live_end }))
     }
 
+    /// Finds the end of all that was written before this epoch.
+    pub fn find_end(&mut self, before_epoch: u64) -> Result<Option<Point>> {
+        let all = self.trim_history()?;
+        let Some(chain) = all.iter().rfind(|it| it.base.epoch < before_epoch) else {
+            return Ok(None);
+        };
+
+        let found = times::find(&self.site.log_folder().history(), chain.base, u64::MAX);
+        let (base, end, at) = (chain.base, found.map_err(Error::from)?.end, chain.to);
+        Ok(Some(Point { base, end, at, is_exact: false, is_live_end: false }))
+    }
+
     /// The state that was made of this point before, unless the service has begun from it. A user who browses the files of
     /// one second asks for it again and again.
     pub fn state_of_point(

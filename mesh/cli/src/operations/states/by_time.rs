@@ -75,7 +75,12 @@ pub(super) async fn choose_for(
     time: u64,
 ) -> Outcome<Target> {
     let (orders, stored) = (context.orders(), choose(listed, time));
-    let found = orders.find_second(&name.to_string(), time).await?;
+    // A service still writes while it stops for a restore. An undo must bring those writes back, too.
+    let undone = listed.rewinds.iter().find(|it| it.at == time.saturating_add(1));
+    let found = match undone {
+        Some(rewind) => orders.find_end(&name.to_string(), rewind.epoch).await?,
+        None => orders.find_second(&name.to_string(), time).await?,
+    };
     let stored_id = stored.as_ref().ok().map(|it| it.id);
 
     let (target, ancestor) = match found.filter(|it| is_closer(&it.point, listed, time, stored_id))
@@ -99,7 +104,7 @@ pub(super) async fn choose_for(
         }
     };
 
-    if let Some(warning) = warning(listed, time, ancestor) {
+    if let Some(warning) = warning(listed, time, ancestor).filter(|_| undone.is_none()) {
         context.note(&warning);
     }
     Ok(target)
