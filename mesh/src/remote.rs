@@ -31,6 +31,8 @@ pub(crate) mod imports;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;
 #[cfg(feature = "control")]
+#[cfg(any(feature = "containers", feature = "orders"))]
+pub(crate) mod reset;
 mod splice;
 #[cfg(feature = "net")]
 pub(crate) mod states;

@@ -76,7 +76,11 @@ pub(crate) use self::containers::firewall;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::images::Images;
 #[cfg(feature = "containers")]
+pub(crate) use self::containers::layers::{discard as discard_layers, remove as remove_layers};
+#[cfg(feature = "containers")]
 pub(crate) use self::containers::preserve::edits::{Editable, record_listing};
+#[cfg(feature = "containers")]
+pub(crate) use self::containers::preserve::reset_volume;
 use self::drills::Drills;
 use self::error::StartError;
 use self::everywhere::Everywhere;

@@ -37,7 +37,7 @@ fn tip(error: &Error) -> Option<&'static str> {
             compose::tip(&command)
         }
         (_, ErrorKind::InvalidSubcommand) if std::env::args_os().any(|it| it == "volume") => {
-            "volumes belong to their service: `hedgerow volume ls` lists them, and `hedgerow prune` removes unused ones"
+            "volumes belong to their service: `hedgerow volume ls` lists them, `hedgerow volume reset` empties one, and `hedgerow prune` removes unused ones"
         }
         ("ls" | "list", ErrorKind::InvalidSubcommand) => {
             "`hedgerow ps` lists the services, and `hedgerow nodes` lists the boards"

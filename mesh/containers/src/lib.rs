@@ -54,7 +54,7 @@ mod volumes;
 #[doc(hidden)]
 pub use description::NAME_LABEL;
 pub use network::probe::{EgressError, probe_egress};
-pub use root::LAYERS;
+pub use root::{LAYERS, LOCAL_LAYERS};
 pub use supervisor::main;
 pub use texts::NOTES as TEXT_NOTES;
 

@@ -59,7 +59,8 @@ impl OneOff {
         // In a mount namespace of its own, this process has the same staging paths as the supervisor.
         mounts::hide(service)?;
         rustix::process::umask(rustix::fs::Mode::WGRP | rustix::fs::Mode::WOTH);
-        root::mount(service, &self.runc.bundle, &self.model, false).map_err(cannot_start)?;
+        root::mount(service, &self.runc.bundle, &self.model, root::Layer::Temporary)
+            .map_err(cannot_start)?;
         root::add_runtime_files(&root, &self.model).map_err(cannot_start)?;
         self.write_config(program, entrypoint)?;
         apparmor::refresh(&self.runc.bundle);

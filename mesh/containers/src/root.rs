@@ -16,6 +16,9 @@ use super::volumes::state_folder;
 
 /// The folder with the writable layers of the containers, in the state folder.
 pub const LAYERS: &str = ".hedgerow-layers";
+/// The folder with the writable layers that stay on this board, in the folder of the service. The agent makes them.
+#[doc(hidden)]
+pub const LOCAL_LAYERS: &str = ".hedgerow-local-layers";
 /// The file in a layer with the digest of its image.
 const IMAGE: &str = "image";
 const DIGEST_BYTES_MAX: u64 = 1024;
@@ -28,12 +31,23 @@ pub(super) fn path(bundle: &Path) -> PathBuf {
     bundle.join("root")
 }
 
-/// Mounts the root of a container in its `bundle`. Unless its writable layer is `kept`, the layer is gone with the next start.
+/// Where a container has the files that it writes outside of its volumes.
+#[derive(Clone, Copy)]
+pub(super) enum Layer {
+    /// In the state folder.
+    Replicated,
+    /// In [`LOCAL_LAYERS`], or else as [`Layer::Temporary`].
+    Local,
+    /// In its bundle, until the next start.
+    Temporary,
+}
+
+/// Mounts the root of a container in its `bundle`.
 pub(super) fn mount(
     service: &Path,
     bundle: &Path,
     planned: &Planned,
-    kept: bool,
+    layer: Layer,
 ) -> Result<(), SetupError> {
     let own = service.join(FOLDER);
     let inside = bundle.strip_prefix(&own).expect("bundles are in the folder of the supervisor");
@@ -41,7 +55,12 @@ pub(super) fn mount(
     let folder = folder.and_then(|it| it.make_folders("root", 0o755).map(|_| it));
     let folder = folder.map_err(|source| SetupError::Folder { path: bundle.to_owned(), source })?;
     // The layer and its work folder must be on one file system, and the state folder may be on a separate file system.
-    let layer = if kept { kept_layer(service, planned) } else { Ok(folder) };
+    let local = || Folder::open(service)?.folder(LOCAL_LAYERS)?.folder(&planned.container.name);
+    let layer = match layer {
+        Layer::Replicated => kept_layer(service, planned),
+        Layer::Local => local().or(Ok(folder)),
+        Layer::Temporary => Ok(folder),
+    };
     let both = layer
         .and_then(|it| Ok([it.make_folders("upper", 0o755)?, it.make_folders("work", 0o755)?]));
     let [upper, work] = both.map_err(|source| match Refused::of(&source) {

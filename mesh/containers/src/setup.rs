@@ -34,7 +34,9 @@ impl Setup<'_> {
     fn prepare_one(&self, planned: &Planned) -> Result<(), SetupError> {
         let (service, plan, container) = (self.service, self.plan, &planned.container);
         let runc = Runc::new(service, &container.name);
-        root::mount(service, &runc.bundle, planned, plan.memory || plan.disk)?;
+        let is_replicated = plan.memory || plan.disk;
+        let layer = if is_replicated { root::Layer::Replicated } else { root::Layer::Local };
+        root::mount(service, &runc.bundle, planned, layer)?;
         Volumes::of(service)?.create_missing(plan, planned)?;
         if plan.memory && !container.options().propagation.is_empty() {
             eprintln!(

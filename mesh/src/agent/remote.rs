@@ -16,6 +16,8 @@ mod inside;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod logs;
+#[cfg(feature = "containers")]
+mod reset;
 #[cfg(feature = "net")]
 mod restart;
 #[cfg(feature = "net")]

@@ -10,6 +10,7 @@ mod lifecycle;
 mod mounted;
 mod moves;
 pub(super) mod pull;
+mod reset;
 mod restore;
 mod revisions;
 pub(super) mod rollback;

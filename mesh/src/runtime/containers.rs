@@ -6,6 +6,7 @@ mod disks;
 mod fallback;
 pub(crate) mod firewall;
 pub(super) mod images;
+pub(super) mod layers;
 mod pause;
 pub(super) mod preserve;
 

@@ -9,8 +9,10 @@ use serde::Serialize;
 
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
+use crate::base::names::ShortName;
 use crate::base::text::{Table, wrap};
 use crate::operations::board_lookup;
+use crate::operations::service::reset::reset_volume;
 
 const BOARDS_AT_ONCE: usize = 8;
 const DF_NOTE: &str = "History gives way when its space is needed. `prune` removes what is PRUNABLE: data that is set \
@@ -21,6 +23,13 @@ const DF_NOTE: &str = "History gives way when its space is needed. `prune` remov
 pub(crate) enum VolumeCommand {
     /// List the volumes of all services, with their sizes.
     Ls,
+    /// Empty one volume of a service. Its files are set aside, and the service restarts.
+    Reset {
+        /// The service, or a shard such as db.2.
+        service: ShortName,
+        /// The volume, as `volume ls` names it.
+        volume: String,
+    },
 }
 
 /// `hedgerow df`.
@@ -120,11 +129,45 @@ pub(crate) async fn df(context: &Context, board: Option<&str>) -> Outcome {
     })
 }
 
-/// Lists the volumes on the boards that run their services.
+/// The rows of one board in the table of disks.
+fn disks_of(board: &str, usage: &BoardUsage) -> Vec<(String, [u64; 7])> {
+    let used_on = |disk: Option<&str>| {
+        let instances = usage.instances.iter().filter(|it| it.disk.as_deref() == disk);
+        let history = instances.clone().filter_map(|it| it.history_bytes).sum();
+        (instances.map(|it| it.data_bytes).sum(), history)
+    };
+
+    let BoardUsage {
+        disk_bytes, free_bytes, images_bytes, set_aside_bytes, prunable_bytes, ..
+    } = *usage;
+    let (data, history) = used_on(None);
+    let first =
+        [disk_bytes, free_bytes, data, history, images_bytes, set_aside_bytes, prunable_bytes];
+
+    let further = usage.further_disks.iter().map(|it| {
+        let ((data, history), set_aside) = (used_on(Some(&it.path)), it.set_aside_bytes);
+        let sizes = [it.disk_bytes, it.free_bytes, data, history, 0, set_aside, set_aside];
+        let missing = if it.is_missing { " (missing)" } else { "" };
+        (format!("{board}:{}{missing}", it.path.escape_debug()), sizes)
+    });
+    [(board.to_owned(), first)].into_iter().chain(further).collect()
+}
+
+/// Lists the volumes, or resets one.
 ///
 /// # Errors
-/// As for [`df`].
-pub(crate) async fn volume(context: &Context, VolumeCommand::Ls: VolumeCommand) -> Outcome {
+/// As for [`df`]; or there is no such volume.
+pub(crate) async fn volume(context: &Context, command: VolumeCommand) -> Outcome {
+    match command {
+        VolumeCommand::Ls => list_volumes(context).await,
+        VolumeCommand::Reset { service, volume } => {
+            context.show_result(&reset_volume(context, &service, &volume).await?)
+        }
+    }
+}
+
+/// Lists the volumes on the boards that run their services.
+async fn list_volumes(context: &Context) -> Outcome {
     let Usage { boards, skipped } = measure(context, None).await?;
     let mut volumes = Vec::new();
     for Board { board, usage } in boards {

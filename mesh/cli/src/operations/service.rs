@@ -8,6 +8,7 @@ pub(crate) mod links;
 pub(crate) mod logs;
 pub(crate) mod placement;
 pub(crate) mod preview;
+pub(crate) mod reset;
 pub(crate) mod route;
 
 use hedgerow::control::schema::{InstanceView, ServiceState};

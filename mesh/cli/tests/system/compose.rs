@@ -96,6 +96,32 @@ impl Project {
 }
 
 #[test]
+fn one_volume_is_reset_and_other_files_stay_until_their_container_changes() {
+    let Some(home) = Home::with_one_board("wan") else { return };
+    let project = Project::new(home);
+    let write = |price: u32| {
+        let text = FRAGILE.replace("5$$", &price.to_string());
+        fs::write(project.folder.join("compose.yaml"), text).unwrap();
+        project.ok("compose up -d");
+    };
+    let list = |path: &str| project.ok(&format!("compose exec -T {path}"));
+    write(5);
+    project.ok("compose exec -T db touch /tmp/db");
+    project.ok("compose exec -T web touch /tmp/web");
+
+    let refused = project.hedgerow("volume reset shop other");
+    assert!(refused.code == Some(4) && refused.err.contains("no volume `other`"), "{refused:?}");
+    project.ok("volume reset shop data");
+    assert_eq!(list("db ls /data"), "");
+    let listed: Value = serde_json::from_str(&project.ok("prune shop --dry-run -o json")).unwrap();
+    let set_aside = PathBuf::from(listed["items"][0]["path"].as_str().unwrap());
+    assert_eq!(fs::read_to_string(set_aside.join("rows")).unwrap(), "first\n");
+
+    write(6);
+    assert_eq!([list("db ls /tmp"), list("web ls /tmp")], ["db\n", ""]);
+}
+
+#[test]
 fn everyday_commands_give_the_same_containers_and_data_as_with_docker() {
     let Some(home) = Home::with_one_board("wan") else { return };
     let Some(docker) = Docker::start(&home.lan, 1) else { return };

@@ -109,6 +109,8 @@ pub enum Verb {
     UseHistory,
     /// Send what takes the space of its disk, for all services.
     GetUsage,
+    /// Empty one of its volumes, or discard the files that its containers have outside of volumes.
+    Reset,
 }
 
 impl ServiceTask {
@@ -190,7 +192,7 @@ impl Access {
                 Verb::Describe | Verb::Restart | Verb::PutState | Verb::CompareFiles => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
-                Verb::DescribePaths | Verb::UseHistory => true,
+                Verb::DescribePaths | Verb::UseHistory | Verb::Reset => true,
             },
             Task::Control => self != Self::Off,
         }

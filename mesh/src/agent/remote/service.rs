@@ -76,6 +76,8 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         Verb::PutPart => super::blobs::put(&task, client, pipe).await,
         #[cfg(feature = "containers")]
         Verb::CompareFiles => super::edits::compare(&task, client, pipe).await,
+        #[cfg(feature = "containers")]
+        Verb::Reset => super::reset::serve(&task, client, pipe).await,
 
         _ => unknown(),
     }

@@ -342,6 +342,12 @@ impl Sweep {
                 // The standby is about to take over.
                 self.is_due.store(true, Ordering::Relaxed);
             }
+            #[cfg(feature = "containers")]
+            if (epoch.is_none() || self.elsewhere.contains_key(&instance))
+                && !self.workers.has(&instance)
+            {
+                crate::runtime::remove_layers(&folder);
+            }
             adopt_earlier(&folder);
             if let Ok(stores) = &stores {
                 for Instance { service, ordinal } in shown_as(&instance.to_string()) {

@@ -145,7 +145,7 @@ impl Client {
         timeout(LIST_TIMEOUT, ask).await.ok()?
     }
 
-    pub(super) async fn store_queue(&self, name: &Name) -> Result<Option<Queue>> {
+    pub(in crate::agent) async fn store_queue(&self, name: &Name) -> Result<Option<Queue>> {
         let name = name.clone();
         self.query(move |services, node| {
             services.copies.store(&node.directory().instance_named(&name))

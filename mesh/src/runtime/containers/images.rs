@@ -248,6 +248,10 @@ impl Images {
                 containers::Mount { target: read.target.to_string(), source, read_only: false };
             plan.containers.iter_mut().for_each(|it| it.container.mounts.push(mount.clone()));
         }
+        if let Some(Err(error)) = run.map(|run| super::layers::prepare(folder, &plan, run.epoch)) {
+            // A service must start on a full disk.
+            tracing::warn!(%instance, %error, "its files outside of volumes may not outlast this run");
+        }
         let is_judged = run.is_some_and(|it| it.is_judged);
         plan.save(folder)
             .and_then(|()| judged::request_signs(job, &plan, &images, is_judged))

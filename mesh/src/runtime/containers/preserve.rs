@@ -402,6 +402,31 @@ impl Volumes {
     }
 }
 
+/// Sets a volume of the stopped service in this folder aside, so that it begins as a new one. An import that has filled it is
+/// not repeated. Blocks.
+pub(crate) fn reset_volume(
+    service: &Path,
+    store: Option<Queue>,
+    all: &Containers,
+    name: &str,
+) -> io::Result<()> {
+    let volumes = Volumes::open(service).map_err(io::Error::other)?.with_store(store);
+    let folder = &volumes.state.folder;
+    let Ok(old) = folder.status(name) else { return Ok(()) };
+
+    volumes.before_change(name)?;
+    let why = Why::new("volume", format!("the volume `{name}`, which was reset"));
+    volumes.state.take(Path::new(name), why)?;
+
+    // No image gives such a volume its owner.
+    if all.seeds.contains_key(name) {
+        let new = folder.make_folders(name, 0o755)?;
+        std::os::unix::fs::fchown(new.open_itself()?, Some(old.uid), Some(old.gid))?;
+        new.set_mode("", old.mode)?;
+    }
+    folder.sync()
+}
+
 /// The name of the marker with the `Imported` record. No volume has a name that begins with a dot.
 fn import_marker(volume: &str) -> String {
     format!(".filled.{volume}")

@@ -43,6 +43,16 @@ const ALLOWED: &[(&str, usize, &str)] = &[
         "copies of stored states; folders that it has taken",
     ),
     ("replication/copies/src/storage.rs", 1, "after `retire_store`"),
+    (
+        "replication/copies/src/relocation.rs",
+        5,
+        "incomplete copies, and originals after their move",
+    ),
+    (
+        "mesh/src/runtime/containers/layers.rs",
+        2,
+        "files of a container that is created again, or has left",
+    ),
     ("replication/copies/src/downgrade.rs", 1, "old logs, which that release cannot use"),
     ("replication/copies/src/kept/old_logs.rs", 1, "a history that is turned off"),
     ("replication/copies/src/uploads.rs", 1, "an upload, whose source stays"),

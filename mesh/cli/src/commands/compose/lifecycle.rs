@@ -33,7 +33,9 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     // clap gives each -v to `--verbose`. Only one after `down` means the volumes.
     let mut words = std::env::args_os().rev().take_while(|it| it != "down");
     if !args.volumes && !words.any(|it| it.as_encoded_bytes().starts_with(b"-v")) {
-        return stop(project, Names { names: Vec::new() }).await;
+        stop(project, Names { names: Vec::new() }).await?;
+        context.orders().discard_layers(name).await;
+        return Ok(());
     }
     let mut named = project.file.volumes.clone();
     named.retain(|it| !project.file.external_volumes.contains(it));

@@ -30,7 +30,7 @@ pub(super) struct UpArgs {
     /// Return when the containers have passed their health checks.
     #[arg(long)]
     wait: bool,
-    /// Restart all containers, even if nothing has changed.
+    /// Create all containers again, even if nothing has changed. Their volumes stay.
     #[arg(long)]
     force_recreate: bool,
     /// Do not start the containers that the named ones depend on.
@@ -99,6 +99,7 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
             ));
         }
         if args.force_recreate {
+            context.orders().discard_layers(project.name()).await;
             restart_target(context, &project.target(), None, |_| Ok(())).await?;
         } else if !live.view.is_everywhere() {
             let revision = project.revision().await?;

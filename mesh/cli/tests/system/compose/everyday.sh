@@ -53,13 +53,17 @@ step down
 step run --rm -T --no-deps web cat /uploads/file
 step run --rm -T web sh -c "$show"
 step up -d
+step exec -T web touch /tmp/kept
 step stop
 step start
 step restart
-step exec -T web sh -c "$show"
+step exec -T web sh -c "$show; ls /tmp"
+step up -d --force-recreate
+step exec -T web sh -c 'ls /tmp; touch /tmp/dropped'
 step down
 step up -d db
 step --profile tools up -d
+step exec -T web ls /tmp
 step --profile tools down -v
 step pull
 step up -d --wait

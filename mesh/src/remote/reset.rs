@@ -1,0 +1,14 @@
+//! The details of `Verb::Reset`.
+
+use serde::{Deserialize, Serialize};
+
+/// What the active resets.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Nothing. It only checks that it could reset this volume once the service is stopped.
+    Check(String),
+    /// This volume. The service must be stopped.
+    Volume(String),
+    /// The files that the containers have outside of their volumes, at their next start.
+    Layers,
+}
