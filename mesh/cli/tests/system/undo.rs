@@ -147,6 +147,25 @@ fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
 }
 
 #[test]
+fn a_job_returns_to_its_data_from_before_an_update() {
+    let (boards, dir) = (mesh_of(1), temp_dir());
+    let (board, file) = (&boards[0], dir.path().join("db.toml"));
+    for script in ["echo rows >> state/db", "rm state/db"] {
+        let text = format!(
+            "name = 'db'\nstate = 'state'\nschedule = '@yearly'\ncommand = ['sh', '-c', '{script}']"
+        );
+        fs::write(&file, text).unwrap();
+        board.json(&["run", file.to_str().unwrap()]);
+        board.json(&["start", "db"]);
+    }
+
+    let data = board.home.join("services/db/state/db");
+    assert!(!data.exists());
+    board.json(&["rollback", "db", "--with-data"]);
+    until("the data is back", || fs::read(&data).is_ok_and(|it| it == b"rows\n"));
+}
+
+#[test]
 fn each_shard_returns_to_its_own_data() {
     let (boards, dir) = (mesh_of(1), temp_dir());
     let (board, dir) = (&boards[0], dir.path());
