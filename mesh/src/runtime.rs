@@ -12,6 +12,7 @@ mod clone;
 #[cfg(feature = "containers")]
 mod containers;
 pub(crate) mod data;
+mod disks;
 pub(crate) mod drills;
 mod error;
 pub(crate) mod everywhere;
@@ -66,6 +67,7 @@ use hedgerow_network::swarm::Swarm;
 use hedgerow_shim::instance::{self, DataFolder};
 use hedgerow_shim::process::{self, ProcessRuntime, Runtime as _, RuntimeError};
 use hedgerow_shim::run_folder;
+use hedgerow_sys::places;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
@@ -109,8 +111,6 @@ pub(crate) type Reported = (Instance, Report);
 #[derive(Debug)]
 pub(crate) struct Workloads {
     backends: Backends,
-    /// The folder with one folder for each service.
-    services: PathBuf,
     store_workers: StoreWorkers,
     workers: Workers,
     checks: Checks,
@@ -197,11 +197,10 @@ impl Workloads {
         };
         let drills = Drills::open(home, &backends)
             .map_err(|source| RuntimeError::Io { path: home.to_owned(), source })?;
-        let everywhere = Everywhere::start(backends.clone(), services.clone());
+        let everywhere = Everywhere::start(backends.clone(), services);
         let workloads = Self {
             backends,
             everywhere,
-            services,
             store_workers,
             workers,
             checks: Checks::default(),
@@ -213,7 +212,10 @@ impl Workloads {
             pauses,
         };
         let all = workloads.backends.shims.launcher.adopt()?;
-        links::review(&workloads.services, |name| all.iter().any(|found| may_run(found, name)));
+        for data_folder in places::data_folders(home) {
+            let runs = |name: &str| all.iter().any(|found| may_run(found, name));
+            links::review(&data_folder.join(SERVICES), runs);
+        }
         for found in all {
             workloads.adopt(found);
         }
@@ -247,7 +249,7 @@ impl Workloads {
 
     /// The folder of an instance.
     pub(crate) fn folder(&self, instance: &Instance) -> PathBuf {
-        self.services.join(instance.to_string())
+        self.store_workers.service_folder(instance)
     }
 
     fn adopt(&self, found: process::Found) {
@@ -309,9 +311,11 @@ impl Workloads {
             continues_folder,
             turn,
         } = start;
-        let (stores, log) = (self.store_workers.clone(), self.store_workers.log_folder(&instance));
+        let stores = self.store_workers.clone();
+        // The node has chosen `begin` without the states on that disk, so its return must not count for this start.
+        let missing = stores.why_closed(&instance).filter(|_| stores.is_missing(&instance));
         let state = State::Chosen {
-            stores,
+            stores: stores.clone(),
             epoch,
             begin,
             taken_over,
@@ -323,10 +327,11 @@ impl Workloads {
         let workers = self.workers.clone();
         let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks };
         self.workers.spawn((instance, epoch), false, move |thread| {
-            let (backend, job) = job?;
+            let (backend, mut job) = job?;
             if !workers.wait_for_start_locks(thread) {
                 return Ok(Exit::Stopped);
             }
+            let log = disks::before_start(stores, &mut job, missing)?;
             let (folder, guard) = (job.folder.clone(), log.guard());
             let run = Run {
                 epoch,
@@ -369,12 +374,17 @@ impl Workloads {
         {
             store.put(|worker| worker.storage.before_drill());
         }
-        let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
+        let (standbys, stores) = (self.standbys.clone(), self.store_workers.clone());
         let updated = update.iter().flat_map(|it| &it.instances);
         let updated: Vec<_> = updated
             .filter_map(|(it, is_tried)| Some((self.store_workers.known(it)?, *is_tried)))
             .collect();
         self.checks.spawn((instance.clone(), order), move || {
+            let may_move = update.is_none() && standbys.has(&instance) && !workers.has(&instance);
+            let job = job.and_then(|(backend, job)| {
+                Ok((backend, disks::before_check(&stores, job, may_move, &drills)?))
+            });
+            let store = stores.known(&instance);
             let prepare = |backend: &dyn Backend, job: &Job| {
                 let Some(PlannedUpdate { replaced: old, next, .. }) = &update else {
                     return Ok(());
@@ -463,6 +473,12 @@ impl Workloads {
             self.workers.mark_thawed(instance);
             self.workers.send(instance, Order::Stop);
         }
+    }
+
+    /// Kills an instance whose disk is gone. Its files would stay unreadable, also after the return of that disk.
+    pub(crate) fn on_disk_missing(&self, instance: &Instance) {
+        let why = self.store_workers.why_closed(instance).unwrap_or_default();
+        self.workers.send(instance, Order::Fail(Exit::Failed { why }));
     }
 
     /// Answers a service's commit.

@@ -51,6 +51,7 @@ use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event, Input, Reply, Report};
 use crate::interface::journal::Record;
+use crate::interface::lineage::LineageReport;
 use crate::interface::reason::CommandError;
 use crate::parts::authority::Authority;
 use crate::parts::call_context::CallContext;
@@ -180,6 +181,9 @@ impl Node {
             Input::Health(sample) => self.judge_health(now, Some(sample), out),
             Input::MemoryLimitFault(fault) => self.on_memory_limit_fault(now, fault, out),
             Input::Drills(results) => self.on_drills(now, results, out),
+            Input::Lineage(LineageReport::DiskNearlyFull(instance)) => {
+                self.on_disk_nearly_full(now, Some(&instance), out);
+            }
             Input::Lineage(report) => _ = self.on_lineage(now, report),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
@@ -223,7 +227,7 @@ impl Node {
             Input::Sending(to) => self.holdings.record_sending(&to, now),
             Input::Shrunk(instance) => self.copies.capture_soon(&instance),
             Input::Topics(input) => self.on_topics(now, input, out),
-            Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
+            Input::DiskNearlyFull => self.on_disk_nearly_full(now, None, out),
             Input::HistoryTooLarge { instance, excess_percent } => {
                 self.on_history_too_large(now, &instance, excess_percent, out);
             }

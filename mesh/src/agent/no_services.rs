@@ -105,7 +105,7 @@ pub(super) async fn open_stores(_: &Path) -> Result<(Stores, Held, Vec<Input>), 
     Ok((Stores, Held::default(), Vec::new()))
 }
 
-pub(super) fn folders_with_states(_: &Path) -> Vec<PathBuf> {
+pub(super) fn folders_with_states(_: &Path) -> Vec<(PathBuf, Option<String>)> {
     Vec::new()
 }
 

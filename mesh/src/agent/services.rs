@@ -10,6 +10,7 @@ mod data;
 mod findings;
 mod folders;
 mod history;
+mod largest_user;
 mod lineage;
 mod local;
 mod local_paths;
@@ -59,6 +60,7 @@ use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
+use hedgerow_sys::places::service_folder;
 use hedgerow_sys::tasks::{spawn, spawn_blocking};
 use tokio::sync::{broadcast, mpsc, watch};
 
@@ -77,7 +79,7 @@ use self::sweep::Sweeper;
 use super::error::StartError;
 use super::{Settings, telemetry};
 use crate::board::facts::memory_bytes;
-use crate::board::home::{HomeLock, SERVICES};
+use crate::board::home::HomeLock;
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
 use crate::runtime::{PauseReport, Reported, Start, Workloads};
@@ -236,7 +238,7 @@ impl Services {
             alerts: alerts::Alerts::default(),
             pulls: pulls::Pulls::default(),
             monitor: monitor::Monitor::default(),
-            largest_user: usage::LargestUser::default(),
+            largest_user: largest_user::LargestUser::default(),
             path_probes: path_probes::PathProbes::default(),
             unshared_paths: local_paths::UnsharedPaths::default(),
             name_conflicts: self.name_conflicts.clone(),
@@ -306,8 +308,14 @@ impl Services {
                     self.workloads.on_fetched(instance, id.epoch, swarm);
                     self.sweeper.on_fetched(instance, id.epoch);
                 }
-                if matches!(input, Input::Lineage(LineageReport::Preserved(..))) {
-                    self.sweeper.schedule_sweep();
+                match &input {
+                    Input::Lineage(
+                        LineageReport::Preserved(..) | LineageReport::DiskReturned(..),
+                    ) => self.sweeper.schedule_sweep(),
+                    Input::Lineage(LineageReport::DiskMissing(instance)) => {
+                        self.workloads.on_disk_missing(instance)
+                    }
+                    _ => {}
                 }
                 if let Input::Spoilt { instance, .. } = &input
                     && let Some(check) = standby_check(instance, node)
@@ -525,6 +533,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
     let home = home.to_owned();
     let open = move || {
         let (store_workers, held) = StoreWorkers::open(&home)?;
+        store_workers.clean_up_moves();
         let mut inputs = store_workers.dates();
         inputs.extend(lineage::first_inputs(&home, &store_workers));
         Ok::<_, StorageError>((store_workers, held, inputs))
@@ -539,6 +548,8 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
 
 /// The folder with the sockets of container supervisors.
 pub(super) fn supervisors(home: &Path) -> publish::Folders {
-    let services = home.join(SERVICES);
-    Box::new(move |instance| Some(services.join(instance).join(hedgerow_shim::view::CONTAINERS)))
+    let home = home.to_owned();
+    Box::new(move |instance| {
+        Some(service_folder(&home, instance).join(hedgerow_shim::view::CONTAINERS))
+    })
 }

@@ -42,6 +42,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const STALL_MIN: Duration = Duration::from_secs(2);
 const CACHED_READ_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// A folder with states, without links, and the only instance that needs it.
+type UsedFolder = (PathBuf, Option<String>);
+
 /// The disks by their device numbers.
 type Disks = Mutex<BTreeMap<String, Arc<Disk>>>;
 
@@ -62,8 +65,8 @@ pub(crate) struct Health {
 }
 
 impl Sensors {
-    /// Starts the threads. `find` gets the data folder, and returns the folders with states, without links. It may block.
-    pub(crate) fn start(home: &Path, find: fn(&Path) -> Vec<PathBuf>) -> io::Result<Self> {
+    /// Starts the threads. `find` gets the data folder, and returns the folders with states. It may block.
+    pub(crate) fn start(home: &Path, find: fn(&Path) -> Vec<UsedFolder>) -> io::Result<Self> {
         let disks = Arc::<Disks>::default();
         // A path into another mount namespace, through `/proc`, has no canonical form.
         let folder = fs::canonicalize(home).unwrap_or_else(|_| home.to_owned());
@@ -73,7 +76,7 @@ impl Sensors {
             sender.send_if_modified(|old| std::mem::replace(old, new) != *old);
         })?;
         let mount = Mount::of(&mounts::table(), &folder);
-        let home = Disk::start(mount.name(), folder.clone(), sampler.clone())?;
+        let home = Disk::start(mount.name(), folder.clone(), None, sampler.clone())?;
         locked(&disks).insert(mount.device.clone(), home.clone());
         repeat("hedgerow-mounts", FIND_INTERVAL, &disks, move |disks| {
             follow_states(disks, &mount.device, &find(&folder), &sampler);
@@ -162,25 +165,42 @@ fn memory_stall_permille(pressure: &str, meminfo: impl FnOnce() -> String) -> Op
 }
 
 /// From now on, exactly the device `home` and the disks of these folders are measured.
-fn follow_states(disks: &Disks, home: &str, folders: &[PathBuf], sampler: &Thread) {
+fn follow_states(disks: &Disks, home: &str, folders: &[UsedFolder], sampler: &Thread) {
     let table = if folders.is_empty() { Vec::new() } else { mounts::table() };
-    let found = folders.iter().map(|folder| (Mount::of(&table, folder), folder));
+    let found = folders.iter().map(|(folder, user)| (Mount::of(&table, folder), folder, user));
     // A state cannot be there: its own disk is not mounted.
-    let found: Vec<_> = found.filter(|(mount, _)| !mount.is_read_only_root()).collect();
+    let found: Vec<_> = found.filter(|(mount, ..)| !mount.is_read_only_root()).collect();
+    // None: all instances need that disk.
+    let users_of = |device: &str| {
+        let on_it = found.iter().filter(|(mount, ..)| mount.device == device);
+        on_it
+            .map(|(.., user)| (*user).clone())
+            .collect::<Option<Vec<_>>>()
+            .filter(|_| device != home)
+    };
+
     let mut disks = locked(disks);
     disks.retain(|device, disk| {
-        let on_it = || found.iter().filter(|(mount, _)| mount.device == *device);
-        disk.set_has_state(on_it().next().is_some());
-        device == home || on_it().any(|(mount, folder)| mount.beside(folder) == disk.folder)
+        let on_it = || found.iter().filter(|(mount, ..)| mount.device == *device);
+        disk.set_use(on_it().next().is_some(), users_of(device));
+        device == home || on_it().any(|(mount, folder, _)| mount.beside(folder) == disk.folder)
     });
-    for (mount, folder) in found {
+    for (mount, folder, _) in &found {
+        let start = || {
+            Disk::start(
+                mount.name(),
+                mount.beside(folder),
+                users_of(&mount.device),
+                sampler.clone(),
+            )
+        };
         // If no thread can be started, the next call tries again.
         if !disks.contains_key(&mount.device)
-            && let Ok(disk) = Disk::start(mount.name(), mount.beside(folder), sampler.clone())
+            && let Ok(disk) = start()
         {
             // It may have failed before it was found.
             disk.suspect();
-            disks.insert(mount.device, disk);
+            disks.insert(mount.device.clone(), disk);
         }
     }
 }

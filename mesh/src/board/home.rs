@@ -27,6 +27,7 @@ use hedgerow_core::service::order::Instance;
 pub(crate) use hedgerow_sys::files::IMAGES;
 use hedgerow_sys::files::{sync_folder, write_durably};
 pub(crate) use hedgerow_sys::layout::*;
+use hedgerow_sys::places::data_folder_of;
 use hedgerow_sys::random_seed;
 use rustix::fs::{FlockOperation, flock};
 use zeroize::Zeroizing;
@@ -211,14 +212,15 @@ impl Home {
     /// The folder of this board's store for a service, or for a further instance such as `web.2`. A running node has it in use:
     /// see `hedgerow_replication::Store::open_to_read`.
     pub fn store_of(&self, service: &str) -> PathBuf {
-        let own = self.path.join(COPIES).join(format!("{service}.0"));
+        let own = data_folder_of(&self.path, service).join(COPIES).join(format!("{service}.0"));
         let further = Instance::further(service).map(|instance| self.store(&instance));
         further.filter(|further| further.exists() && !own.exists()).unwrap_or(own)
     }
 
     /// The folder of this board's store for an instance.
     pub(crate) fn store(&self, instance: &Instance) -> PathBuf {
-        self.path.join(COPIES).join(format!("{}.{}", instance.service, instance.ordinal))
+        let stores = data_folder_of(&self.path, &instance.to_string()).join(COPIES);
+        stores.join(format!("{}.{}", instance.service, instance.ordinal))
     }
 
     /// Makes sure that no other node runs here, and that the folder is writable.

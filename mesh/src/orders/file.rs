@@ -24,8 +24,8 @@ use hedgerow_core::base::extensions::Extensions;
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
 use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
-    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, ENV_MAX, KeepStates, Later, Limits, OnIsolation, PORTS_MAX,
-    Port, Publish, Restart, ServiceSpec, SpecError, USER_BYTES_MAX, Word,
+    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, DISK, ENV_MAX, KeepStates, Later, Limits, OnIsolation,
+    PORTS_MAX, Port, Publish, Restart, ServiceSpec, SpecError, USER_BYTES_MAX, Word,
 };
 use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
@@ -52,6 +52,7 @@ struct File {
     #[serde(default)]
     keep: Keep,
     state: Option<Spanned<Text<255>>>,
+    disk: Option<MountPoint>,
     everywhere: Option<Spanned<bool>>,
     #[serde(default)]
     on_isolation: Isolation,
@@ -117,6 +118,23 @@ impl<'de> Deserialize<'de> for Account {
             return Err(de::Error::custom(wrong));
         }
         Text::try_from(name.as_str()).map(Self).map_err(de::Error::custom)
+    }
+}
+
+/// The path at which each board has a disk mounted, in one spelling.
+#[derive(Debug)]
+struct MountPoint(String);
+
+impl<'de> Deserialize<'de> for MountPoint {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = Text::<255>::deserialize(from)?;
+        let names = Vec::from_iter(text.split('/').filter(|name| !matches!(*name, "" | ".")));
+        let is_plain = !names.contains(&"..") && !text.contains(char::is_control);
+        if !text.starts_with('/') || names.is_empty() || !is_plain {
+            let wrong = "`disk` is the path at which each board has that disk mounted, such as \"/mnt/usb\"";
+            return Err(de::Error::custom(wrong));
+        }
+        Ok(Self(format!("/{}", names.join("/"))))
     }
 }
 
@@ -390,6 +408,8 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
     });
     let publish = List::capped(published);
     let kept = file.keep_states.map(Spanned::into_inner).unwrap_or_default();
+    let mut extensions = kept.extensions();
+    extensions.set(DISK, file.disk.map(|disk| disk.0.into_bytes())).expect("a short path fits");
     Ok(ServiceSpec {
         name: file.name.into_inner(),
         command: file.command.map(Spanned::into_inner).unwrap_or_default(),
@@ -433,7 +453,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             log,
             scaling: None,
             drill_ms: file.drill.map(|every| every.0),
-            extensions: kept.extensions(),
+            extensions,
         },
     })
 }
@@ -447,6 +467,9 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
         (None, _) if !file.volumes.is_empty() || file.keep != Keep::default() => {
             Some((0..0, "`volumes` and `keep` belong to containers: name an `image`".to_owned()))
         }
+        (None, None) if file.disk.is_some() => {
+            Some((0..0, "`disk` is for the data of a service: name its `state` folder".to_owned()))
+        }
         (Some(_), Some(state)) => {
             let message = "a container has no `state`: name what is copied in `volumes`";
             Some((state.span(), message.to_owned()))
@@ -459,6 +482,7 @@ fn wrong_everywhere(file: &File, placement: &Keys) -> Option<(Range<usize>, Stri
     let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref())?;
     let keys = [
         ("`state`", file.state.is_some()),
+        ("`disk`", file.disk.is_some()),
         (
             "`volumes` but paths of the board",
             file.volumes.iter().any(|it| !it.starts_with('/') || !it.contains(':')),

@@ -62,7 +62,7 @@ async fn give_to_master(mut order: Order<'_>, restored: &Uploads) -> Result<Star
     // The order names the states from which its instances start, so those must be complete before it.
     let mut uploads = restored.clone();
     resume::upload(session, &spec, &resumed, &mut uploads).await?;
-    large::upload(session, &spec.name, &large, &mut uploads).await?;
+    large::upload(session, &spec, &large, &mut uploads).await?;
 
     // This check may stop the service of a renamed project. Up to here, nothing that runs has changed.
     let checked = left_behind::check_data(session, &spec, run).await?;

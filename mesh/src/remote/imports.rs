@@ -18,6 +18,9 @@ pub(crate) struct Import {
     pub(crate) volumes: Vec<String>,
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
+    /// The setting `disk` of the service.
+    #[serde(default)]
+    pub(crate) disk: Option<String>,
 }
 
 /// Whether the files of this volume came in a stream. No board has an archive of them, so the volume keeps its data,

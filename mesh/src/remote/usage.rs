@@ -16,7 +16,22 @@ pub struct BoardUsage {
     pub set_aside_bytes: u64,
     /// What `prune` would remove: the data that is set aside, and some images.
     pub prunable_bytes: u64,
+    pub further_disks: Vec<DiskUsage>,
     pub instances: Vec<InstanceUsage>,
+}
+
+/// A disk that services name in their setting `disk`.
+#[doc(hidden)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(not(feature = "orders"), expect(unreachable_pub, reason = "only `orders` exports it"))]
+pub struct DiskUsage {
+    /// Its mount point.
+    pub path: String,
+    pub is_missing: bool,
+    pub disk_bytes: u64,
+    pub free_bytes: u64,
+    pub set_aside_bytes: u64,
 }
 
 /// What a board has of one instance.
@@ -28,6 +43,8 @@ pub struct InstanceUsage {
     pub instance: String,
     /// `active`, `standby` or `other`.
     pub role: String,
+    /// The mount point of its further disk. None: it uses the data folder.
+    pub disk: Option<String>,
     /// Its present files.
     pub data_bytes: u64,
     /// Whether they are on another disk. Only that board knows it.

@@ -6,6 +6,7 @@ use std::path::Path;
 use hedgerow_copies::aside::{Aside, Why};
 use hedgerow_copies::disk::LOST_AND_FOUND;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::places::{PLACES, data_folders};
 
 use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, LINEAGE, SERVICES};
 
@@ -33,8 +34,14 @@ impl Home {
             }
         }
         let home = Folder::open(self.path())?;
-        let folders = [FEDERATION, LINEAGE].map(|name| self.path().join(name));
-        for path in folders.into_iter().chain([self.key_path(KeyFile::Identity), self.journal()]) {
+        let folders = [FEDERATION, LINEAGE, PLACES].map(|name| self.path().join(name));
+        // The further disks belong to the original, so only the links go.
+        let disks = data_folders(self.path()).into_iter().skip(1);
+        for path in folders
+            .into_iter()
+            .chain(disks)
+            .chain([self.key_path(KeyFile::Identity), self.journal()])
+        {
             let name = path.file_name().unwrap_or_default();
             if home.has(name) {
                 self.take_copied("board", (&home, Path::new(name)), &name.to_string_lossy())?;

@@ -13,9 +13,10 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::containers::Container;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::places::service_folder;
 use serde::{Deserialize, Serialize};
 
-use crate::board::home::{Home, SERVICES};
+use crate::board::home::Home;
 
 /// Something on a board that no service needs, and that only an operator removes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -197,7 +198,7 @@ impl Home {
     /// How many pieces of data are set aside on this board: of one service, or of all.
     pub fn set_aside(&self, service: Option<&str>) -> usize {
         match service {
-            Some(name) => Aside::of(&self.path().join(SERVICES).join(name)).entries().len(),
+            Some(name) => Aside::of(&service_folder(self.path(), name)).entries().len(),
             None => aside::entries(self.path()).len(),
         }
     }

@@ -29,6 +29,8 @@ pub(super) enum StartError {
     )]
     NoKey,
     #[error(transparent)]
+    Disk(#[from] hedgerow_copies::further_disk::DiskError),
+    #[error(transparent)]
     Extension(#[from] hedgerow_core::base::extensions::ExtensionError),
     #[error("the program on this board runs no processes: it was started without a shim")]
     NoShim,

@@ -11,6 +11,7 @@ use hedgerow_copies::{folder, legacy};
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::segments;
 use hedgerow_shim::run_folder;
+use hedgerow_sys::places::service_folder;
 use hedgerow_volume::volume::Offline;
 
 use crate::board::home::{Home, LIVE, RUN, SERVICES};
@@ -24,7 +25,7 @@ impl Home {
     /// The states that this board has of a service. None: it has no store for it.
     #[doc(hidden)]
     pub fn stored_states(&self, service: &str) -> Result<Option<Stored>, Unreadable> {
-        Stored::open(&self.store_of(service), &self.path().join(SERVICES).join(service))
+        Stored::open(&self.store_of(service), &service_folder(self.path(), service))
     }
 
     /// The folder with the states of a service that have manifests.
@@ -36,7 +37,7 @@ impl Home {
     /// The states in place that this board has of a service.
     #[doc(hidden)]
     pub fn volume_of(&self, service: &str) -> hedgerow_volume::Result<Option<Offline>> {
-        offline::open_volume(&self.store_of(service), &self.path().join(SERVICES).join(service))
+        offline::open_volume(&self.store_of(service), &service_folder(self.path(), service))
     }
 
     /// Whether this board has written the log of a service since it last received one.
@@ -63,23 +64,23 @@ impl Home {
     /// is empty while the service writes beside it.
     pub fn fault_of_state(&self, service: &str) -> Option<String> {
         let log = LogFolder::in_store(&self.store_of(service));
-        folder::fault(&self.path().join(SERVICES).join(service), log)
+        folder::fault(&service_folder(self.path(), service), log)
     }
 
     /// A link to another disk that a service here does not use, for its operator.
     pub(crate) fn unused_link(&self, service: &str) -> Option<String> {
-        folder::unused_link(&self.path().join(SERVICES).join(service))
+        folder::unused_link(&service_folder(self.path(), service))
     }
 
     /// The containers of a service here that need long for their first health check, for its operator.
     #[cfg(feature = "containers")]
     pub(crate) fn late_containers(&self, service: &str) -> Vec<String> {
-        hedgerow_containers::reports::Reports::of(&self.path().join(SERVICES).join(service)).late()
+        hedgerow_containers::reports::Reports::of(&service_folder(self.path(), service)).late()
     }
 
     /// How this board holds the state of a service, for its operator.
     pub fn engine_of_state(&self, service: &str) -> Option<String> {
-        folder::describe(&self.path().join(SERVICES).join(service)).map(str::to_owned)
+        folder::describe(&service_folder(self.path(), service)).map(str::to_owned)
     }
 
     /// Releases what this board holds outside of this folder, so that the folder can be removed: mounted state folders,

@@ -16,6 +16,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::Extender;
+use hedgerow_sys::places::service_folder;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
@@ -28,7 +29,6 @@ use super::shims::Ports;
 use super::start_locks::StartLocks;
 use super::worker::Thread;
 use super::{PauseReport, Reported, locked_out};
-use crate::board::home::SERVICES;
 
 /// Orders that may wait for one instance: every commit that may wait, and a few more.
 const ORDERS_MAX: usize = 64;
@@ -237,7 +237,7 @@ impl Workers {
 
         let find = |(name, worker): (String, Worker)| {
             let hidden = worker.shared.exposed.get().is_none().then_some(home);
-            let folder = home.join(SERVICES).join(&name);
+            let folder = service_folder(home, &name);
             let why = locked_out::find(worker.shared.shim()?, &folder, hidden)?;
             Some((name, why))
         };

@@ -28,6 +28,8 @@ pub mod mounts;
 #[cfg_attr(target_os = "macos", path = "os/macos.rs")]
 pub mod os;
 #[doc(hidden)]
+pub mod places;
+#[doc(hidden)]
 pub mod probe;
 #[cfg(feature = "tasks")]
 #[doc(hidden)]

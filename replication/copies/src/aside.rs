@@ -27,6 +27,7 @@ use hedgerow_core::words::plain::date;
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::layout::{SERVICES, SET_ASIDE};
+use hedgerow_sys::places;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -118,7 +119,10 @@ impl Aside {
 
     /// The entries of this service, oldest first.
     pub fn entries(&self) -> Vec<Entry> {
-        let mut all = entries(&self.home);
+        // A service on the first disk must not wait for a further one.
+        let mut data_folders = vec![self.home.clone(), places::home_of(&self.home).to_owned()];
+        data_folders.dedup();
+        let mut all = entries_in(&data_folders);
         all.retain(|entry| entry.note.service == self.service);
         all
     }
@@ -126,6 +130,12 @@ impl Aside {
     /// The states that stand for entries, see [`Why::kept_state`].
     pub fn kept_states(&self) -> Vec<CheckpointId> {
         self.entries().into_iter().filter_map(|entry| entry.note.why.kept_state).collect()
+    }
+
+    /// The folders of those entries. They have only a note.
+    pub(crate) fn notes_of_kept_states(&self) -> Vec<PathBuf> {
+        let entries = self.entries().into_iter();
+        entries.filter(|it| it.note.why.kept_state.is_some()).map(|it| it.folder).collect()
     }
 
     /// Moves `path` out of `from`. If it is on another disk, it goes to the folder that `holder` gives. If that fails too,
@@ -404,8 +414,18 @@ impl Entry {
     }
 }
 
-/// Everything that is set aside in this data folder, oldest first.
+/// Everything that is set aside on the board with this data folder, oldest first.
 pub fn entries(home: &Path) -> Vec<Entry> {
+    entries_in(&places::data_folders(home))
+}
+
+fn entries_in(data_folders: &[PathBuf]) -> Vec<Entry> {
+    let mut found = Vec::from_iter(data_folders.iter().flat_map(|it| read_entries(it)));
+    found.sort_by(|one, two| (one.note.at, &one.id).cmp(&(two.note.at, &two.id)));
+    found
+}
+
+fn read_entries(home: &Path) -> Vec<Entry> {
     let location = home.join(SET_ASIDE);
     let Ok(all) = Folder::open(&location) else { return Vec::new() };
     let read = |id: OsString| {
@@ -414,10 +434,7 @@ pub fn entries(home: &Path) -> Vec<Entry> {
         flock(folder.open_itself().ok()?, FlockOperation::NonBlockingLockShared).ok()?;
         Some(Entry { folder: location.join(&id), id, note })
     };
-    let mut found: Vec<Entry> =
-        all.list().into_iter().flatten().flatten().filter_map(read).collect();
-    found.sort_by(|one, two| (one.note.at, &one.id).cmp(&(two.note.at, &two.id)));
-    found
+    all.list().into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 /// Whether `path` is the real state folder of a service, contains it, or is inside it. `lost+found` is not part of a
@@ -461,6 +478,14 @@ pub(crate) fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Resu
     Ok(rustix::fs::syncfs(into.open_itself()?)?)
 }
 
+/// As [`copy`], for paths below `from`. They keep their parents, and the hard links between them.
+pub(crate) fn copy_with_parents(from: &Folder, paths: &[PathBuf], into: &Folder) -> io::Result<()> {
+    let mut cp = Command::new("cp");
+    cp.current_dir(path_of(from)?).args(["-a", "--parents", "--"]).args(paths).arg(path_of(into)?);
+    run_cp(cp)?;
+    Ok(rustix::fs::syncfs(into.open_itself()?)?)
+}
+
 /// Replaces `name` in `into` with a tree of hard links to all files in `from`, durably.
 pub(crate) fn link_tree(from: &Folder, into: &Folder, name: &str) -> io::Result<()> {
     into.remove_tree(name)?;
@@ -470,7 +495,12 @@ pub(crate) fn link_tree(from: &Folder, into: &Folder, name: &str) -> io::Result<
 
 fn cp(options: &str, from: impl IntoIterator<Item = PathBuf>, to: &Path) -> io::Result<()> {
     let mut cp = Command::new("cp");
-    let done = cp.args([options, "--"]).args(from).arg(to).stdin(Stdio::null()).output()?;
+    cp.args([options, "--"]).args(from).arg(to);
+    run_cp(cp)
+}
+
+fn run_cp(mut cp: Command) -> io::Result<()> {
+    let done = cp.stdin(Stdio::null()).output()?;
     if done.status.success() {
         return Ok(());
     }

@@ -1,12 +1,14 @@
-//! The free space of a disk.
+//! The free space and the file system of a disk.
 
+use std::io;
 use std::ops::Add;
 use std::path::Path;
 
 use hedgerow_replication::SealedManifest;
 use hedgerow_replication::manifest::Kind;
+use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::state::{CHUNK, Totals};
-use rustix::fs::{stat, statvfs};
+use rustix::fs::{fstatfs, stat, statvfs};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
 pub const LOST_AND_FOUND: &str = "lost+found";
@@ -20,6 +22,10 @@ const BLOCK_BYTES: u64 = 4096;
 pub const FOLD_RESERVE_BYTES: u64 = 10 << 20;
 /// A state is unpacked only if the disk has this much extra free space, bytes.
 pub(crate) const RESERVE_BYTES: u64 = 128 << 20;
+
+/// File systems with hard links, modes and safe renames: ext4, XFS, btrfs, F2FS, ZFS, tmpfs and overlayfs.
+const FILE_SYSTEMS: [u32; 7] =
+    [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 /// An amount of disk space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -99,4 +105,9 @@ pub(crate) fn history_reserve(folder: &Path) -> u64 {
     const BYTES_MAX: u64 = 4 << 30;
     let tenth = statvfs(folder).map_or(0, |disk| disk.f_blocks * disk.f_frsize / FREE_PART_MIN);
     tenth.clamp(nearly_full_below(folder) * 3 / 2, BYTES_MAX)
+}
+
+/// Whether data can be in place on the disk with this folder.
+pub(crate) fn has_suitable_file_system(folder: &Folder) -> io::Result<bool> {
+    Ok(FILE_SYSTEMS.contains(&(i128::from(fstatfs(folder)?.f_type) as u32)))
 }

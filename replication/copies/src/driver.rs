@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -15,11 +16,12 @@ use hedgerow_core::state::members::Members;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_network::swarm::{BulkStream, Swarm};
-use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::compression::Compression;
+use crate::disk_monitor;
 use crate::error::{CaptureFailure, FreezeError, StorageError};
 use crate::fetch::{FetchError, Fetcher, Job};
 use crate::locked;
@@ -50,7 +52,7 @@ pub struct Copies {
     server: Arc<Server>,
     fetcher: Arc<Fetcher>,
     fetching: BTreeMap<Instance, AbortHandle>,
-    /// Transfers. They are aborted when the driver drops this.
+    /// Transfers, and the monitor of further disks. They are aborted when the driver drops this.
     tasks: JoinSet<()>,
     inputs: mpsc::Sender<Input>,
     /// The results in the queue for which [`Copies::take_too_early`] is true.
@@ -63,6 +65,9 @@ impl Copies {
         let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
         store_workers.report_to(&inputs);
 
+        let mut tasks = JoinSet::new();
+        tasks.spawn_boxed(disk_monitor::run(store_workers.clone(), inputs.clone()));
+
         let copies = Self {
             feeds: Feeds::new(store_workers.clone(), inputs.clone()),
             inboxes: Inboxes::new(store_workers.clone()),
@@ -71,7 +76,7 @@ impl Copies {
             store_workers,
             given_losses: 0,
             fetching: BTreeMap::new(),
-            tasks: JoinSet::new(),
+            tasks,
             inputs,
             too_early: Arc::default(),
         };
@@ -154,6 +159,10 @@ impl Copies {
             Input::Captured { instance, id, result: Ok(capture) } if !capture.unchanged => {
                 self.feeds.on_captured(instance, ckpt(*id))
             }
+            // A start that the node has ordered without these states must not find the store open.
+            Input::Lineage(LineageReport::DiskReturned(instance, _)) => {
+                self.store_workers.admit(instance)
+            }
             Input::Sending(to) => self.feeds.on_sending(*to),
             Input::Log { instance, report, .. } => self.feeds.adjust_lags(instance, report, node),
             _ => {}
@@ -169,7 +178,7 @@ impl Copies {
             }
         };
 
-        if !self.store_workers.of(instance).is_ok_and(|queue| queue.put(job)) {
+        if !self.store_workers.put(instance, job) {
             tracing::error!(%instance, "the disk does not keep up: what it wrote in isolation may be lost");
         }
     }
@@ -195,6 +204,11 @@ impl Copies {
     /// [`Copies::fetch`].
     pub fn store_for(&self, instance: &Instance) -> Result<Queue, StorageError> {
         self.store_workers.of(instance)
+    }
+
+    /// The stores of this board.
+    pub fn stores(&self) -> StoreWorkers {
+        self.store_workers.clone()
     }
 
     /// The channel that reports such a state to the node.
@@ -248,6 +262,12 @@ impl Copies {
         let (of, store_workers) = (instance.clone(), self.store_workers.clone());
 
         let task = self.tasks.spawn_boxed(async move {
+            if let Err(why) = place(&store_workers, &of, spec.as_deref()).await {
+                let result = Err(NotFetched { own_disk: true, why });
+                let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
+                return;
+            }
+
             let result = fetcher.fetch(&swarm, job).await;
             if result.as_ref().is_err_and(FetchError::is_own_disk)
                 && let Some(queue) = store_workers.known(&of)
@@ -347,4 +367,19 @@ impl Copies {
         while self.tasks.try_join_next().is_some() {}
         self.fetching.retain(|_, task| !task.is_finished());
     }
+}
+
+/// Brings the data of an instance to its disk before a state arrives.
+async fn place(
+    stores: &StoreWorkers,
+    instance: &Instance,
+    spec: Option<&ServiceSpec>,
+) -> Result<(), String> {
+    let Some(spec) = spec.filter(|spec| !stores.is_placed(instance, spec.disk())) else {
+        return Ok(());
+    };
+    let (stores, instance, disk) =
+        (stores.clone(), instance.clone(), spec.disk().map(str::to_owned));
+    let placed = spawn_blocking(move || stores.place(&instance, disk.as_deref())).await;
+    placed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -37,6 +37,9 @@ pub enum StorageError {
     /// The store's thread has too many jobs, or is gone.
     #[error("the store of {0} does not keep up: is its disk failing?")]
     Stuck(Instance),
+    /// The disk of the store is missing, or the store moves to another one. The text is for users.
+    #[error("{0}")]
+    Closed(String),
 }
 
 impl StorageError {
@@ -45,7 +48,7 @@ impl StorageError {
         match self {
             Self::Store(error) => error.is_loss(),
             Self::Volume(error) => matches!(error, hedgerow_volume::Error::Damaged(_)),
-            Self::Io { .. } | Self::Stuck(_) => false,
+            Self::Io { .. } | Self::Stuck(_) | Self::Closed(_) => false,
         }
     }
 }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::interface::io::Input;
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::spec::{KeepStates, ServiceSpec};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
@@ -261,7 +262,11 @@ impl Catalog {
             return;
         }
         self.reported_full_at = Some(Instant::now());
-        self.site.report(Input::DiskNearlyFull);
+        // The services on other disks keep their history.
+        self.site.report(match self.site.is_on_further_disk() {
+            true => Input::Lineage(LineageReport::DiskNearlyFull(self.site.instance.clone())),
+            false => Input::DiskNearlyFull,
+        });
     }
 
     /// Tells the node that the store no longer has these states, which are ordered oldest first. Blocks.

@@ -15,13 +15,15 @@ use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::Name;
-use hedgerow_sys::layout::{COPIES, SERVICES};
+use hedgerow_sys::layout::COPIES;
+use hedgerow_sys::places;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{FlockOperation, flock};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::board::Board;
 use crate::error::StorageError;
+use crate::further_disk::{DiskError, MountId};
 use crate::layout::LogFolder;
 use crate::locked;
 use crate::manifests::create_durably;
@@ -38,18 +40,41 @@ type Job = Box<dyn FnOnce(&mut StoreWorker) + Send>;
 /// All stores. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StoreWorkers {
-    root: PathBuf,
-    /// The folder with one folder for each service.
-    services: PathBuf,
-    queues: Arc<Mutex<BTreeMap<Instance, Queue>>>,
+    pub(crate) home: PathBuf,
+    stores: Arc<Mutex<Stores>>,
+    /// Notified when a store was opened again, perhaps on another disk.
+    pub(crate) reopened: Arc<Notify>,
     /// Only one process, and one node in it, uses these stores at a time.
     lock: Arc<File>,
     inputs: InputSender,
     board: Arc<OnceLock<Box<dyn Board>>>,
 }
 
+#[derive(Debug, Default)]
+struct Stores {
+    queues: BTreeMap<Instance, Queue>,
+    /// The stores that take no jobs.
+    closed: BTreeMap<Instance, Closed>,
+    /// Held while the data of an instance moves, or its disk comes or goes.
+    place_locks: BTreeMap<Instance, Arc<Mutex<()>>>,
+}
+
+struct Closed {
+    /// For users.
+    why: String,
+    is_missing: bool,
+    /// The jobs that run when the store is open again.
+    deferred: Vec<Job>,
+}
+
+impl std::fmt::Debug for Closed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.why.fmt(f)
+    }
+}
+
 impl StoreWorkers {
-    /// Opens every store below `home`, and lists its complete states. Blocks.
+    /// Opens every store of the board with the data folder `home`, and lists its complete states. Blocks.
     pub fn open(home: &Path) -> Result<(Self, Held), StorageError> {
         let root = home.join(COPIES);
         let failed = |path: &Path| {
@@ -61,20 +86,32 @@ impl StoreWorkers {
         let path = root.join(".lock");
         let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
 
-        let (queues, inputs, board) = Default::default();
-        let services = home.join(SERVICES);
+        places::load(home);
+        let (stores, reopened, inputs, board) = Default::default();
         let store_workers =
-            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs, board };
+            Self { home: home.to_owned(), stores, reopened, lock: Arc::new(lock), inputs, board };
 
-        let mut held = Held::new();
+        let mut instances = Vec::new();
         for entry in fs::read_dir(&root).map_err(failed(&root))? {
             let name = entry.map_err(failed(&root))?.file_name();
-            let Some(instance) = name.to_str().and_then(instance_of) else { continue };
+            instances.extend(name.to_str().and_then(instance_of));
+        }
+        instances.retain(|instance| store_workers.data_folder(instance) == home);
+        for (name, data_folder) in places::on_further_disks(home) {
+            for instance in instances_named(&name) {
+                if MountId::of(&data_folder).is_none() {
+                    store_workers.mark_missing(&instance);
+                } else if store_workers.folder(&instance).exists() {
+                    instances.push(instance);
+                }
+            }
+        }
+
+        let mut held = Held::new();
+        for instance in instances {
             let mut worker = store_workers.worker(&instance);
-            match worker.resume_removal() {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(error) => tracing::error!(%instance, %error, "its removal cannot be finished"),
+            if is_removed(&mut worker) {
+                continue;
             }
             match worker.storage.stored_states() {
                 Ok(states) if states.is_empty() => {}
@@ -82,7 +119,7 @@ impl StoreWorkers {
                 Err(error) => tracing::error!(%instance, %error, "a store cannot be used"),
             }
 
-            let queue = store_workers.start(&mut store_workers.all(), worker)?;
+            let queue = store_workers.start(&mut store_workers.all().queues, worker)?;
             // After a reboot, a btrfs image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
                 worker.storage.in_place().resume_deletion();
@@ -102,34 +139,124 @@ impl StoreWorkers {
         let _ = self.board.set(Box::new(board));
     }
 
+    pub(crate) fn may_return_to_0_4(&self) -> bool {
+        self.board.get().is_some_and(|board| board.may_return_to_0_4())
+    }
+
     /// The times at which the states were stored, as inputs for the node. Blocks.
     pub fn dates(&self) -> Vec<Input> {
-        let dates = self.queues().into_iter().filter_map(|queue| {
-            let states = queue.wait(|worker| worker.storage.dates()).ok()?;
-            let instance = queue.instance;
-            let states = List::capped(states.into_iter().rev());
-            (!states.is_empty()).then_some(Input::Dated { instance, states })
-        });
-        dates.collect()
+        self.queues().iter().filter_map(Queue::dates).collect()
     }
 
     /// The queue of an instance's store; the store is made when it is first used.
     pub fn of(&self, instance: &Instance) -> Result<Queue, StorageError> {
         let mut all = self.all();
-        match all.get(instance) {
+        if let Some(closed) = all.closed.get(instance) {
+            return Err(StorageError::Closed(closed.why.clone()));
+        }
+        match all.queues.get(instance) {
             Some(queue) => Ok(queue.clone()),
-            None => self.start(&mut all, self.worker(instance)),
+            None => self.start(&mut all.queues, self.worker(instance)),
         }
     }
 
     /// The queue of an instance's store, if there is one.
     pub fn known(&self, instance: &Instance) -> Option<Queue> {
-        self.all().get(instance).cloned()
+        let all = self.all();
+        all.queues.get(instance).filter(|_| !all.closed.contains_key(instance)).cloned()
     }
 
     /// The queues of all stores.
     pub fn queues(&self) -> Vec<Queue> {
-        self.all().values().cloned().collect()
+        let all = self.all();
+        all.queues.values().filter(|it| !all.closed.contains_key(&it.instance)).cloned().collect()
+    }
+
+    /// The instances whose disk is missing.
+    pub fn missing(&self) -> Vec<Instance> {
+        let all = self.all();
+        all.closed.iter().filter(|(_, it)| it.is_missing).map(|(of, _)| of.clone()).collect()
+    }
+
+    /// Why the store of an instance takes no jobs, for users.
+    pub fn why_closed(&self, instance: &Instance) -> Option<String> {
+        Some(self.all().closed.get(instance)?.why.clone())
+    }
+
+    /// Whether the disk of an instance is missing, or the node does not know yet that it is back.
+    pub fn is_missing(&self, instance: &Instance) -> bool {
+        self.all().closed.get(instance).is_some_and(|it| it.is_missing)
+    }
+
+    /// Whether a store has a thread, also if it takes no jobs.
+    pub(crate) fn has_store(&self, instance: &Instance) -> bool {
+        self.all().queues.contains_key(instance)
+    }
+
+    pub(crate) fn place_lock(&self, instance: &Instance) -> Arc<Mutex<()>> {
+        self.all().place_locks.entry(instance.clone()).or_default().clone()
+    }
+
+    /// The store takes no further jobs, because its disk is missing.
+    pub(crate) fn mark_missing(&self, instance: &Instance) {
+        let why = DiskError::Missing(self.data_folder(instance)).to_string();
+        self.all()
+            .closed
+            .insert(instance.clone(), Closed { why, is_missing: true, deferred: Vec::new() });
+    }
+
+    /// The store takes no further jobs. Blocks until nothing writes to it.
+    pub(crate) fn close(&self, instance: &Instance, why: String) {
+        self.all()
+            .closed
+            .insert(instance.clone(), Closed { why, is_missing: false, deferred: Vec::new() });
+        self.close_store(instance);
+    }
+
+    /// Ends the thread of a store that takes no jobs, and the log that it receives. Blocks.
+    pub(crate) fn close_store(&self, instance: &Instance) {
+        let Some(queue) = self.all().queues.remove(instance) else { return };
+        queue.site.close_inbox();
+
+        let (sender, dropped) = oneshot::channel();
+        let _ = queue.wait(move |worker| worker.on_drop = Some(sender));
+        let _ = dropped.blocking_recv();
+        queue.site.recorder.set_on(false);
+        queue.site.recorder.close();
+    }
+
+    /// Gives a closed store a thread again. It takes jobs after [`Self::admit`]. Blocks.
+    pub(crate) fn reopen(&self, instance: &Instance) -> Option<Queue> {
+        let mut worker = self.worker(instance);
+        if is_removed(&mut worker) {
+            worker = self.worker(instance);
+        }
+
+        self.reopened.notify_one();
+        let started = self.start(&mut self.all().queues, worker);
+        started
+            .inspect_err(|error| tracing::error!(%instance, %error, "a store cannot be used"))
+            .ok()
+    }
+
+    pub(crate) fn admit(&self, instance: &Instance) {
+        let mut all = self.all();
+        let deferred = all.closed.remove(instance).into_iter().flat_map(|it| it.deferred);
+        if let Some(queue) = all.queues.get(instance) {
+            deferred.for_each(|job| _ = queue.put(job));
+        }
+    }
+
+    /// As [`Queue::put`]. A closed store gets the job when it is open again.
+    pub fn put(
+        &self,
+        instance: &Instance,
+        job: impl FnOnce(&mut StoreWorker) + Send + 'static,
+    ) -> bool {
+        if let Some(Closed { deferred, .. }) = self.all().closed.get_mut(instance) {
+            return (deferred.len() < JOBS_MAX).then(|| deferred.push(Box::new(job))).is_some();
+        }
+        self.of(instance).is_ok_and(|queue| queue.put(job))
     }
 
     /// Where an instance has its write log.
@@ -137,12 +264,17 @@ impl StoreWorkers {
         LogFolder::in_store(&self.folder(instance))
     }
 
-    pub(crate) fn service_folder(&self, instance: &Instance) -> PathBuf {
-        self.services.join(instance.to_string())
+    /// The folder in which the service of an instance runs.
+    pub fn service_folder(&self, instance: &Instance) -> PathBuf {
+        places::service_folder(&self.home, &instance.to_string())
+    }
+
+    pub(crate) fn data_folder(&self, instance: &Instance) -> PathBuf {
+        places::data_folder_of(&self.home, &instance.to_string())
     }
 
     pub(crate) fn folder(&self, instance: &Instance) -> PathBuf {
-        self.root.join(format!("{}.{}", instance.service, instance.ordinal))
+        self.data_folder(instance).join(COPIES).join(store_name(instance))
     }
 
     fn worker(&self, instance: &Instance) -> StoreWorker {
@@ -151,6 +283,7 @@ impl StoreWorkers {
             folder: self.folder(instance),
             service: self.service_folder(instance),
             inbox_lock: Arc::default(),
+            inbox: Arc::default(),
             recorder: Arc::default(),
             is_history_shortened: Arc::default(),
             inputs: self.inputs.clone(),
@@ -172,6 +305,10 @@ impl StoreWorkers {
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
                 worker.run(job);
+                if worker.on_drop.is_some() {
+                    // The jobs that wait still run, because the node may need their results.
+                    queue.close();
+                }
             }
             // The thread shares the lock, so that the stores stay locked until this one is closed.
             drop((worker, lock));
@@ -186,8 +323,8 @@ impl StoreWorkers {
         Ok(queue)
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Instance, Queue>> {
-        locked(&self.queues)
+    fn all(&self) -> MutexGuard<'_, Stores> {
+        locked(&self.stores)
     }
 }
 
@@ -228,9 +365,34 @@ impl Queue {
         outcome.blocking_recv().map_err(|_| self.stuck())
     }
 
+    /// The times at which its states were stored, as an input for the node. Blocks.
+    pub(crate) fn dates(&self) -> Option<Input> {
+        let states = self.wait(|worker| worker.storage.dates()).ok()?;
+        let (instance, states) = (self.instance.clone(), List::capped(states.into_iter().rev()));
+        (!states.is_empty()).then_some(Input::Dated { instance, states })
+    }
+
     pub(crate) fn stuck(&self) -> StorageError {
         StorageError::Stuck(self.instance.clone())
     }
+}
+
+/// Finishes a removal that an earlier agent has left. Returns whether the store is gone.
+fn is_removed(worker: &mut StoreWorker) -> bool {
+    worker.resume_removal().unwrap_or_else(|error| {
+        tracing::error!(instance = %worker.site.instance, %error, "its removal cannot be finished");
+        false
+    })
+}
+
+/// The instances that are shown by this name: `web.2` may be a service, or an instance of `web`.
+pub(crate) fn instances_named(name: &str) -> impl Iterator<Item = Instance> + use<> {
+    Instance::further(name).into_iter().chain(instance_of(&format!("{name}.0")))
+}
+
+/// The name of the folder of a store.
+pub(crate) fn store_name(instance: &Instance) -> String {
+    format!("{}.{}", instance.service, instance.ordinal)
 }
 
 /// Parses `NAME.ORDINAL`. Other entries of the folder are not stores.
@@ -241,7 +403,7 @@ fn instance_of(name: &str) -> Option<Instance> {
         service.starts_with(|c: char| c.is_ascii_alphanumeric()) && service.chars().all(is_plain);
 
     let instance = Instance { service: Name::capped(service), ordinal: ordinal.parse().ok()? };
-    let is_canonical = name == format!("{}.{}", instance.service, instance.ordinal);
+    let is_canonical = name == store_name(&instance);
     (is_valid && is_canonical).then_some(instance)
 }
 

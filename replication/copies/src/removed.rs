@@ -14,7 +14,7 @@ use hedgerow_replication::Store;
 use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::log::segments;
 use hedgerow_sys::clock::unix_now;
-use hedgerow_sys::layout::{COPIES, SERVICES};
+use hedgerow_sys::layout::COPIES;
 use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry};
@@ -85,14 +85,15 @@ pub fn upload(
             path.display()
         ))
     })?;
-    let service = home.join(SERVICES).join(&instance);
+    let service = hedgerow_sys::places::service_folder(home, &instance);
     if entry.note.why.reason == STORE_REASON {
         let _meter = Meter::start(&service, Phase::Store);
         return upload_packed(home, &entry, in_use);
     }
     let reading = Meter::start(&service, Phase::Read);
     if has_log && board_suits() {
-        let linked = Uploads::at(home).link(&instance, (id, &folder, entry.bytes()), in_use);
+        let linked =
+            Uploads::of(home, &instance).link(&instance, (id, &folder, entry.bytes()), in_use);
         let failed =
             |why| io::Error::other(format!("{why}. The data stays in {}", entry.path().display()));
         if let Some(id) = linked.map_err(failed)? {
@@ -103,7 +104,7 @@ pub fn upload(
     let state = with_upload_id(&state).map_err(io::Error::other)?;
     drop(reading);
     let _meter = Meter::start(&service, Phase::Store);
-    let upload = Uploads::at(home).begin(&instance, &state, in_use);
+    let upload = Uploads::of(home, &instance).begin(&instance, &state, in_use);
     upload.and_then(|it| it.store(&state, files.chunks())).map_err(io::Error::other)?;
     Ok(to_checkpoint_id(state.ckpt))
 }
@@ -124,7 +125,7 @@ fn upload_packed(
     let (state, source) =
         (with_upload_id(&manifest).map_err(io::Error::other)?, store.chunks(STATES));
     let chunks = state.chunks().map_while(|(id, _)| Some((id, source.read_chunk(&id).ok()?)));
-    let upload = Uploads::at(home).begin(&entry.note.service, &state, in_use);
+    let upload = Uploads::of(home, &entry.note.service).begin(&entry.note.service, &state, in_use);
     upload.and_then(|it| it.store(&state, chunks)).map_err(io::Error::other)?;
     Ok(to_checkpoint_id(state.ckpt))
 }

@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
@@ -18,12 +18,19 @@ use tokio::sync::mpsc;
 use crate::aside::{Aside, STORE_REASON, Why, open_parent, take_folder};
 use crate::board::Board;
 use crate::layout::{FOLDER, INDEX, LIVE, LogFolder, home};
+use crate::locked;
 use crate::progress::{Meter, Phase};
 use crate::site::recorder::Recorder;
 use crate::state::ckpt;
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.
 pub(crate) type InputSender = Arc<OnceLock<mpsc::WeakSender<Input>>>;
+
+/// Writes the log that another board sends into a store.
+pub(crate) trait LogReceiver: Send + Sync {
+    /// Ends the writes and the receipts soon.
+    fn end(&self);
+}
 
 /// What all parts of a store share.
 #[derive(Clone, Debug)]
@@ -35,6 +42,8 @@ pub struct Site {
     pub(crate) service: PathBuf,
     /// Locked while the write log that this board receives is written or replayed.
     pub(crate) inbox_lock: Arc<Mutex<()>>,
+    /// What receives that log now.
+    pub(crate) inbox: Arc<Mutex<Option<Weak<dyn LogReceiver>>>>,
     pub(crate) recorder: Arc<Recorder>,
     /// Whether history has given way since the agent has last asked.
     pub(crate) is_history_shortened: Arc<AtomicBool>,
@@ -50,6 +59,18 @@ impl Site {
 
     pub(crate) fn log_folder(&self) -> LogFolder {
         LogFolder::in_store(&self.folder)
+    }
+
+    /// Ends the log that this board receives. Blocks until it is no longer written.
+    pub(crate) fn close_inbox(&self) {
+        let receiver = locked(&self.inbox).take().and_then(|it| it.upgrade());
+        receiver.inspect(|it| it.end());
+        drop(locked(&self.inbox_lock));
+    }
+
+    /// Whether the data is on a further disk, and not in the data folder of the board.
+    pub(crate) fn is_on_further_disk(&self) -> bool {
+        self.folder.ancestors().nth(2).is_some_and(hedgerow_sys::places::is_further)
     }
 
     /// Tells the node. Blocks.

@@ -140,6 +140,11 @@ impl Uploads {
         Self(home.join(FOLDER))
     }
 
+    /// The uploads on the disk of this instance.
+    pub fn of(home: &Path, instance: &str) -> Self {
+        Self::at(&hedgerow_sys::places::data_folder_of(home, instance))
+    }
+
     /// Makes the folder for a state. Earlier uploads for this instance are removed, except for `in_use`, to which its
     /// row refers.
     pub fn begin(
@@ -223,6 +228,12 @@ impl Uploads {
             Some(Upload { instance: instance.to_owned(), id, is_old })
         });
         found.collect()
+    }
+
+    /// The folders of the uploads for an instance.
+    pub(crate) fn folders_of(&self, instance: &str) -> Vec<PathBuf> {
+        let own = self.list().into_iter().filter(|it| it.instance == instance);
+        own.map(|it| self.path(instance, it.id)).collect()
     }
 
     pub fn remove(&self, upload: &Upload) {

@@ -18,6 +18,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_volume::state::{ROOT, View as _};
+use tokio::sync::oneshot;
 
 use crate::error::{FolderError, StorageError};
 use crate::folder::legacy::is_own_link;
@@ -57,6 +58,8 @@ pub struct StoreWorker {
     copied_digest: Option<u64>,
     /// Whether a removed service had checkpoints in this store.
     pub has_checkpoints: bool,
+    /// Set when the store closes. It is the last field, so its receiver learns when all files are closed.
+    pub(crate) on_drop: Option<oneshot::Sender<()>>,
 }
 
 impl StoreWorker {
@@ -77,6 +80,7 @@ impl StoreWorker {
             unwritten_note: None,
             copied_digest: None,
             has_checkpoints: false,
+            on_drop: None,
         }
     }
 

@@ -32,6 +32,7 @@ pub(crate) fn downgrade(context: &Context) -> Outcome {
     })?;
 
     check_queues(&home)?;
+    check_disks(&home)?;
     let stores = stores(home.path()).map_err(|error| fault("read", home.path(), &error))?;
     if let Some(store) = stores.iter().find(|store| is_served(store)) {
         let service = store.file_stem().unwrap_or_default().display();
@@ -74,6 +75,17 @@ fn check_folder(home: &Home) -> Outcome {
         ));
     }
     Ok(())
+}
+
+/// Release 0.4.0 would not find the data on a further disk.
+fn check_disks(home: &Home) -> Outcome {
+    let mut further = hedgerow_sys::places::on_further_disks(home.path()).into_iter();
+    let Some((service, _)) = further.find(|(name, _)| home.store_of(name).exists()) else {
+        return Ok(());
+    };
+    Err(Failure::failed(format!(
+        "{service} has its data on a further disk, which release 0.4.0 does not know. Run its file without `disk` first. {NOT_YET}"
+    )))
 }
 
 /// Release 0.4.0 sends a backlog with lower ids, so its receiver would drop the messages as repeats.

@@ -1,4 +1,4 @@
-//! `df` and `volume ls`: what takes the space of the disks.
+//! `df` and `volume`: what takes the space of the disks.
 
 use futures::{StreamExt as _, stream};
 use hedgerow::control::schema::BoardState;
@@ -89,26 +89,9 @@ pub(crate) async fn df(context: &Context, board: Option<&str>) -> Outcome {
         ]);
         let mut services = Table::new(&["SERVICE", "BOARD", "ROLE", "DATA", "HISTORY"]);
         for Board { board, usage } in boards {
-            let data = usage.instances.iter().map(|it| it.data_bytes).sum();
-            let history = usage.instances.iter().filter_map(|it| it.history_bytes).sum();
-            let BoardUsage {
-                disk_bytes,
-                free_bytes,
-                images_bytes,
-                set_aside_bytes,
-                prunable_bytes,
-                ..
-            } = *usage;
-            let sizes = [
-                disk_bytes,
-                free_bytes,
-                data,
-                history,
-                images_bytes,
-                set_aside_bytes,
-                prunable_bytes,
-            ];
-            disks.row([board.clone()].into_iter().chain(sizes.map(size)).collect());
+            for (name, sizes) in disks_of(board, usage) {
+                disks.row([name].into_iter().chain(sizes.map(size)).collect());
+            }
 
             for it in &usage.instances {
                 let history = it.history_bytes.map_or("unknown".to_owned(), size);

@@ -4,6 +4,7 @@ mod damage;
 mod deltas;
 mod direct;
 mod downgrade;
+mod further_disk;
 mod history;
 mod space;
 mod unsent;

@@ -20,7 +20,7 @@ pub struct HealthSample {
 pub struct DiskSample {
     /// The device and the mount point, for people. It is the same in each sample.
     pub name: String,
-    /// Whether the disk holds the data folder or a copied state. Only such a disk makes its board sick.
+    /// Whether the disk holds the data folder. Only such a disk makes its board sick.
     pub is_essential: bool,
     /// How long requests have waited while none has completed. A busy disk is not stalled.
     pub stalled_for: Duration,
@@ -37,6 +37,10 @@ pub struct DiskSample {
     pub free_bytes: u64,
     /// The size of the file system. Zero if it is unknown.
     pub total_bytes: u64,
+    /// The instances that have their data on this disk, if it is not essential. Its fault concerns only them.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub instances: Vec<String>,
 }
 
 /// Why a board cannot do its work. Of several faults, the first one in this list is reported.

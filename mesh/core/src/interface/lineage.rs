@@ -43,6 +43,15 @@ pub enum LineageReport {
     NotPreserved(Instance),
     /// At the start, after the notes: the service may have run here without its log, in epochs up to this one.
     RanWithoutLog(Instance, Epoch),
+    /// The disk with the data of this instance is missing, so nobody knows what this board has.
+    #[doc(hidden)]
+    DiskMissing(Instance),
+    /// That disk is back, with these states.
+    #[doc(hidden)]
+    DiskReturned(Instance, Vec<CheckpointId>),
+    /// The further disk of this instance is nearly full.
+    #[doc(hidden)]
+    DiskNearlyFull(Instance),
 }
 
 /// Data on this board that the service does not continue from.

@@ -18,6 +18,12 @@ impl Node {
             self.failover.on_sample(sample);
         }
         let health = self.health.judge(now, sample);
+        let disks = self.health.of_instances();
+        if disks != self.holdings.disks {
+            self.holdings.disks = disks;
+            self.failover.check_abilities_soon(now);
+        }
+
         if self.me.set_health(&health) && self.phase == Phase::Running {
             self.raise_incarnation(now, Incarnation(0), out);
             let (parts, ctx) = self.ctx(now, out);

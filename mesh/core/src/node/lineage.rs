@@ -91,6 +91,17 @@ impl Node {
                 let note = &mut self.holdings.lineages.get_mut(&instance)?.note;
                 note.protected.take_if(|(epoch, _)| *epoch <= last);
             }
+            LineageReport::DiskMissing(instance) => {
+                self.holdings.on_disk_missing(instance);
+                self.failover.check_abilities_soon(now);
+            }
+            LineageReport::DiskReturned(instance, states) => {
+                self.holdings.on_disk_returned(&instance, &states);
+                self.failover.on_disk_returned(&mut self.holdings, &instance, now);
+                self.notes.poll_at = Some(now);
+            }
+            // The caller handles it, because it has effects.
+            LineageReport::DiskNearlyFull(_) => {}
             LineageReport::NotPreserved(instance) => {
                 let lineage = self.holdings.lineages.get_mut(&instance)?;
                 lineage.cannot_preserve = lineage.note.preserve.is_some();

@@ -86,9 +86,14 @@ impl Node {
         parts.copies.capture_for(&mut ctx, instance, op, (is_at_rest, is_stopped));
     }
 
-    pub(super) fn on_disk_nearly_full(&mut self, now: Time, out: &mut Effects) {
+    pub(super) fn on_disk_nearly_full(
+        &mut self,
+        now: Time,
+        of: Option<&Instance>,
+        out: &mut Effects,
+    ) {
         let (parts, mut ctx) = self.ctx(now, out);
-        parts.copies.evict_history(&mut ctx);
+        parts.copies.evict_history(&mut ctx, of);
         parts.failover.check_abilities_soon(now);
     }
 

@@ -23,6 +23,7 @@ use crate::state::specs::Specs;
 use crate::state::table::{CheckpointId, Row, Table, Voters};
 use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
+use crate::trust::health::Warning;
 use crate::trust::myself::OwnIdentity;
 use crate::trust::record::Board;
 use crate::wire::gossip::{Entries, Fact, Facts, Liveness, News};
@@ -124,9 +125,21 @@ impl CallContext<'_> {
         self.members.fault(node).filter(|fault| *fault != HealthFault::Memory)
     }
 
-    /// Whether a disk of a member has a worse fault than a lack of space.
-    pub(crate) fn has_failed_disk(&self, node: &NodeId) -> bool {
-        self.disk_fault(node).is_some_and(|fault| fault != HealthFault::Full)
+    /// Whether any disk of a member has a fault, also one that only some instances need.
+    pub(crate) fn has_faulty_disk(&self, node: &NodeId) -> bool {
+        let warning = self.members.get(node).and_then(|member| member.record.health().warning);
+        self.disk_fault(node).is_some() || matches!(warning, Some((Warning::Fault(_), _)))
+    }
+
+    /// The fault of a disk that an instance needs on this board.
+    pub(crate) fn own_disk_fault(&self, instance: &Instance) -> Option<HealthFault> {
+        let faults = [self.disk_fault(&self.me.id()), self.holdings.disk_of(instance).fault];
+        faults.into_iter().flatten().min()
+    }
+
+    /// Whether such a disk has a worse fault than a lack of space.
+    pub(crate) fn has_failed_disk(&self, instance: &Instance) -> bool {
+        self.own_disk_fault(instance).is_some_and(|fault| fault != HealthFault::Full)
     }
 
     /// Whether the active of this row probably hears nobody, so that a new promise would only delay the takeover (rule

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 
 use crate::base::machine::Time;
 use crate::interface::health::{DiskSample, HealthFault, HealthSample};
+use crate::state::holdings::DiskCondition;
 use crate::trust::health::{DiskName, Health, Sickness, Warning};
 
 /// Healthy SD cards pause for some seconds while they erase blocks.
 const STALL_MAX: Duration = Duration::from_secs(10);
+/// A further disk may sleep. Hard disks need up to 15 s to spin up, and their enclosures some more.
+const FURTHER_STALL_MAX: Duration = Duration::from_secs(30);
 /// With less space, the next writes fail. Images, uploads and copies stop far earlier, at their own reserves.
 const FULL_BYTES: u64 = 1 << 20;
 /// With less space, a failed write counts as a lack of space: one large write may not fit.
@@ -103,6 +106,19 @@ impl Assessment {
         may_change.then(|| self.judged_at + INTERVAL)
     }
 
+    /// The condition of each instance whose data is on a disk that is not essential, unless that disk is well.
+    pub(crate) fn of_instances(&self) -> BTreeMap<String, DiskCondition> {
+        let mut all = BTreeMap::new();
+        for disk in self.sample.disks.iter().filter(|it| !it.is_essential) {
+            let condition =
+                DiskCondition { fault: disk_fault(disk), stalled_for: disk.stalled_for };
+            if condition != DiskCondition::default() {
+                all.extend(disk.instances.iter().map(|name| (name.clone(), condition)));
+            }
+        }
+        all
+    }
+
     fn fault(&self) -> Option<(HealthFault, DiskName)> {
         let essential = self.sample.disks.iter().filter(|it| it.is_essential);
         let of_disks = essential.filter_map(|it| Some((disk_fault(it)?, it.name.as_str())));
@@ -169,7 +185,8 @@ impl DiskHistory {
             self.warnings.insert(Warning::Slow, now + SLOW_TIME_MAX * SLOW_DECAY);
         }
         // A disk with media or backups may be read-only on purpose.
-        if let Some(fault) = disk_fault(disk).filter(|_| !disk.is_essential && !disk.is_read_only) {
+        let is_intended = disk.is_read_only && disk.instances.is_empty();
+        if let Some(fault) = disk_fault(disk).filter(|_| !disk.is_essential && !is_intended) {
             self.warnings.insert(Warning::Fault(fault), now + FAULT_HOLD);
         }
     }
@@ -186,7 +203,7 @@ fn disk_fault(disk: &DiskSample) -> Option<HealthFault> {
         true => NEARLY_FULL_BYTES.min(disk.total_bytes / 8),
         false => FULL_BYTES.min(disk.total_bytes / 64),
     };
-    if disk.stalled_for >= STALL_MAX {
+    if disk.stalled_for >= stall_max(disk) {
         Some(HealthFault::Stalled)
     } else if disk.is_read_only {
         Some(HealthFault::ReadOnly)
@@ -197,9 +214,14 @@ fn disk_fault(disk: &DiskSample) -> Option<HealthFault> {
     }
 }
 
+fn stall_max(disk: &DiskSample) -> Duration {
+    if disk.is_essential { STALL_MAX } else { FURTHER_STALL_MAX }
+}
+
 /// A longer pause is a fault, and is reported as one.
 fn is_slow(disk: &DiskSample) -> bool {
-    disk.stalled_for < STALL_MAX && (disk.latency >= SLOW_LATENCY || disk.stalled_for >= SLOW_PAUSE)
+    disk.stalled_for < stall_max(disk)
+        && (disk.latency >= SLOW_LATENCY || disk.stalled_for >= SLOW_PAUSE)
 }
 
 #[cfg(test)]

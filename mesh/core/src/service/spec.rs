@@ -29,6 +29,9 @@ use crate::trust::secrets::Secrets;
 pub const NO_HISTORY: Tag = Tag::optional(9);
 /// An empty extension: this version of a service without `state`, or an earlier one, is tied to one board.
 const WAS_PINNED: Tag = Tag::optional(10);
+/// The mount point of the disk on which each board keeps the data of the service, as text.
+#[doc(hidden)]
+pub const DISK: Tag = Tag::optional(11);
 /// The most words of a command line.
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
@@ -470,6 +473,12 @@ impl ServiceSpec {
             !placement.is_sharded && (placement.instances() > 1 || self.later.scaling.is_some());
         let may_have_data = !self.may_lack_data() || self.state.is_some() && !has_replicas;
         self.leaves_engine_open() && can_wait && may_have_data && !keeps_more && !self.is_hosted()
+    }
+
+    /// The mount point of the disk for its data. None: the data is in the data folder of each board.
+    #[doc(hidden)]
+    pub fn disk(&self) -> Option<&str> {
+        core::str::from_utf8(self.later.extensions.get(DISK)?).ok()
     }
 
     /// Whether boards keep hourly and daily states unasked, as far as their free space allows.

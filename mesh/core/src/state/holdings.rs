@@ -3,6 +3,7 @@
 //! `copies` writes it. `failover` reads it to know from which state this board could start, and whether the
 //! standby holds enough.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::copy_progress::CopyProgress;
@@ -10,6 +11,7 @@ use super::lineage::{Extent, Lineage, SETBACK_SHOWN, Setback};
 use super::table::{CheckpointId, Generation, Row};
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
+use crate::interface::health::HealthFault;
 use crate::service::order::Instance;
 
 /// The most instances that one board runs, stands by for, or grants leases to.
@@ -47,6 +49,19 @@ pub struct Holdings {
     pub(crate) lineages: BTreeMap<Instance, Lineage>,
     /// Until when `status` shows each setback.
     pub(crate) setbacks: BTreeMap<Setback, Time>,
+    /// The instances, by their names, whose data is on a further disk that is not well.
+    pub(crate) disks: BTreeMap<String, DiskCondition>,
+    /// The instances whose disk is missing.
+    missing: BTreeSet<Instance>,
+    /// The pinned states of instances that have no states here. They count again if those return with their disk.
+    absent_pins: Held,
+}
+
+/// The condition of the further disk on which an instance has its data.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct DiskCondition {
+    pub(crate) fault: Option<HealthFault>,
+    pub(crate) stalled_for: Duration,
 }
 
 /// The states that a driver finds in its store at the start.
@@ -55,13 +70,48 @@ pub type Held = BTreeMap<Instance, BTreeSet<CheckpointId>>;
 impl Holdings {
     /// `held` is the content of this board's store, and `pinned` the pinned part of it.
     pub fn new(held: Held, pinned: &Held) -> Self {
+        let mut absent_pins = pinned.clone();
+        absent_pins.retain(|instance, _| !held.contains_key(instance));
         let instances = held.into_iter().map(|(instance, own)| {
             let pins = pinned.get(&instance).into_iter().flatten();
             let pinned = pins.filter(|id| own.contains(id)).copied().collect();
             let own = own.into_iter().map(|id| (id, 0)).collect();
             (instance, Holding { own, pinned, ..Holding::default() })
         });
-        Self { instances: instances.collect(), ..Self::default() }
+        Self { instances: instances.collect(), absent_pins, ..Self::default() }
+    }
+
+    /// The default value, unless the instance has its data on a further disk.
+    pub(crate) fn disk_of(&self, instance: &Instance) -> DiskCondition {
+        if self.disks.is_empty() {
+            return DiskCondition::default();
+        }
+        self.disks.get(&instance.to_string()).copied().unwrap_or_default()
+    }
+
+    /// Whether the disk with the data of this instance is missing.
+    pub(crate) fn lacks_disk(&self, instance: &Instance) -> bool {
+        self.missing.contains(instance)
+    }
+
+    /// The states of the instance do not count until its disk returns.
+    pub(crate) fn on_disk_missing(&mut self, instance: Instance) {
+        if let Some(holding) = self.instances.get_mut(&instance).filter(|it| !it.own.is_empty()) {
+            holding.own.clear();
+            self.absent_pins.insert(instance.clone(), core::mem::take(&mut holding.pinned));
+        }
+        if let Some(lineage) = self.lineages.get_mut(&instance) {
+            (lineage.received, lineage.exact_end) = Default::default();
+        }
+        self.missing.insert(instance);
+    }
+
+    pub(crate) fn on_disk_returned(&mut self, instance: &Instance, states: &[CheckpointId]) {
+        self.missing.remove(instance);
+        states.iter().for_each(|id| self.put(instance, *id));
+        for id in self.absent_pins.remove(instance).unwrap_or_default() {
+            self.pin(instance, id);
+        }
     }
 
     /// A table of this generation has a row for the instance.

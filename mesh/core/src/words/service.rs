@@ -106,7 +106,7 @@ impl Explain for ServiceReason {
                  service runs again when {active} returns. `{hedgerow} recover` can use an older copy, if a board has one"
             ),
             Self::StateLost(active) => {
-                write!(f, "its state on {active} is lost; its standby takes over, if there is one with a usable copy")
+                write!(f, "its state on {active} is lost; its standby takes over, if there is one with a usable copy. Otherwise restore a backup")
             }
             Self::StateMissing { active, why } => {
                 write!(f, "{active} does not have its state, so its standby takes over: {why}")

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use hedgerow_core::trust::remote::ServiceTask;
+use hedgerow_sys::places::service_folder;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
-use crate::board::home::SERVICES;
 use crate::remote::blobs;
 use crate::remote::edits::{Answer, BATCH_BYTES_MAX, CHANGES_MAX, Change};
 use crate::remote::pipe::{Pipe, failed, garbled};
@@ -19,10 +19,10 @@ pub(super) async fn compare(task: &ServiceTask, client: &Client, pipe: Pipe<'_>)
         let instance = node.directory().instance_named(&service);
         node.ordered(&instance).map(|(_, epoch)| (instance.to_string(), epoch))
     });
-    let (ordered, services) = (ordered.await.map_err(failed)?, client.home.join(SERVICES));
+    let (ordered, home) = (ordered.await.map_err(failed)?, client.home.clone());
     let opened = on_thread(move || {
         let Some((name, epoch)) = ordered else { return Ok((Answer::NotHere, None)) };
-        let Some(found) = Editable::find(&services.join(name), epoch, &volume)? else {
+        let Some(found) = Editable::find(&service_folder(&home, &name), epoch, &volume)? else {
             return Ok((Answer::NotHere, None));
         };
         let Some(volume) = found else { return Ok((Answer::NoVolume, None)) };

@@ -8,12 +8,12 @@ use hedgerow_copies::uploads::Uploads;
 use hedgerow_core::trust::record::Name;
 use hedgerow_images::VolumeFiles;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::places::service_folder;
 use hedgerow_volume::state::{CHUNK, CHUNKS_MAX, ENTRIES_MAX};
 use tokio::sync::mpsc;
 
 use super::service::Ended;
 use crate::agent::Client;
-use crate::board::home::SERVICES;
 use crate::remote::blobs::PIECE_BYTES;
 use crate::remote::imports::{Import, PACKED_BYTES_MAX};
 use crate::remote::pipe::{Pipe, failed};
@@ -30,9 +30,10 @@ struct Stream<'a> {
 }
 
 pub(super) async fn put(name: &Name, import: Import, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let Import { volumes, entries, bytes } = import;
-    let (uploads, in_use) = (Uploads::at(&client.home), client.base_of(name).await?);
-    let (name, service) = (name.to_string(), client.home.join(SERVICES).join(&**name));
+    let Import { volumes, entries, bytes, disk } = import;
+    pipe.keep_alive(client.place_upload(name, disk)).await??;
+    let (uploads, in_use) = (Uploads::of(&client.home, name), client.base_of(name).await?);
+    let (name, service) = (name.to_string(), service_folder(&client.home, name));
     let begun = on_thread(move || {
         uploads.begin_import(&name, (entries, bytes), hedgerow_images::RESERVED_BYTES, in_use)
     });

@@ -49,6 +49,7 @@ pub(super) async fn upload_removed(task: &ServiceTask, client: &Client, pipe: Pi
 }
 
 pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    pipe.keep_alive(client.place_upload(&task.service, details(task)?)).await??;
     let first = chunks::part(pipe).await?;
     let base = client.base_of(&task.service).await?;
     let (working, is_whole) = (pipe.without_work_limit(), first.is_whole());
@@ -66,7 +67,8 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
         return Ok(0);
     }
     let state = first.manifest;
-    let (of, service, uploads) = (state.clone(), task.service.clone(), Uploads::at(&client.home));
+    let (of, service, uploads) =
+        (state.clone(), task.service.clone(), Uploads::of(&client.home, &task.service));
     let begin = move || uploads.begin(&service, &of, base).map(|new| (new, distinct(&of)));
     let (upload, wanted) = pipe.keep_alive(blocking(begin)).await??.map_err(failed)?;
     let (to, batches) = chunks::queue();
@@ -131,7 +133,7 @@ pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'
     let Which { state, by_bulk, .. } = details(task)?;
     let base = client.base_of(&task.service).await?.filter(|_| state.is_none());
     if let Some(id) = base {
-        let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
+        let (service, uploads) = (task.service.clone(), Uploads::of(&client.home, &task.service));
         let opened = pipe.keep_alive(blocking(move || uploads.open_parts(&service, id))).await??;
         if let Some(parts) = opened.map_err(failed)? {
             pipe.send_json(&Head::default()).await?;
@@ -139,7 +141,7 @@ pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'
             return Ok(0);
         }
     }
-    let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
+    let (service, uploads) = (task.service.clone(), Uploads::of(&client.home, &task.service));
     let opened = blocking(move || base.map(|id| uploads.open(&service, id)).transpose());
     let mut opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
     if let (None, Some(id)) = (&opened, state.or(base)) {

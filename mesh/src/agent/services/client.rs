@@ -34,7 +34,7 @@ pub(in crate::agent) struct Handle {
     pub(super) alerts: super::alerts::Alerts,
     pub(super) pulls: super::pulls::Pulls,
     pub(super) monitor: super::monitor::Monitor,
-    pub(super) largest_user: super::usage::LargestUser,
+    pub(super) largest_user: super::largest_user::LargestUser,
     pub(super) unshared_paths: super::local_paths::UnsharedPaths,
     pub(super) path_probes: super::path_probes::PathProbes,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,

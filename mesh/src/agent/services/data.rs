@@ -27,7 +27,7 @@ use super::client::ImagesError;
 use super::sweep::Sweep;
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::board::home::{IMAGES, SERVICES};
+use crate::board::home::IMAGES;
 use crate::runtime::data::{Leftover, NotPruned, ServiceData};
 
 /// How long a list waits for data that is being set aside.
@@ -90,7 +90,7 @@ impl Client {
             (instance.to_string(), ordered.or_else(everywhere))
         });
         let (name, known) = found.await?;
-        let folder = self.home.join(SERVICES).join(name);
+        let folder = self.service_folder(&name);
         on_thread(move || ServiceData::inspect(&folder, known, &paths)).await
     }
 

@@ -12,6 +12,7 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::table::Row;
+use hedgerow_sys::places;
 use hedgerow_sys::tasks::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -109,19 +110,27 @@ impl Client {
     }
 }
 
-/// The stores and the state folders of the data folder `home`, without links. A folder also counts while its service runs
-/// elsewhere: otherwise the service would return to a disk that has failed. Blocks.
-pub(in crate::agent) fn folders_with_states(home: &Path) -> Vec<PathBuf> {
+/// The stores and the state folders of the board with the data folder `home`, without links. Each has the name of its instance,
+/// unless all instances depend on its disk. A folder also counts while its service runs elsewhere: otherwise the service would
+/// return to a disk that has failed. Blocks.
+pub(in crate::agent) fn folders_with_states(home: &Path) -> Vec<(PathBuf, Option<String>)> {
     let entries = |name: &str| {
         let all = fs::read_dir(home.join(name)).into_iter().flatten().flatten();
         all.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b".")).map(|it| it.path())
     };
+    let stores = entries(COPIES).filter_map(|store| Some((fs::canonicalize(store).ok()?, None)));
+
     let states = entries(SERVICES).filter_map(|service| {
         let state = links::prepared_in(&service)?;
         // A btrfs image grows on demand, so the disk around it counts.
-        state.ancestors().find(|it| !is_in_image(it)).map(Path::to_owned)
+        let folder = state.ancestors().find(|it| !is_in_image(it))?.to_owned();
+        Some((folder, service.file_name()?.to_str().map(str::to_owned)))
     });
-    entries(COPIES).filter_map(|store| fs::canonicalize(store).ok()).chain(states).collect()
+
+    let further = places::on_further_disks(home).into_iter().filter_map(|(name, data_folder)| {
+        Some((fs::canonicalize(data_folder.join(COPIES)).ok()?, Some(name)))
+    });
+    stores.chain(states).chain(further).collect()
 }
 
 fn running_here(node: &Node) -> Vec<Instance> {

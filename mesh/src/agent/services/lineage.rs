@@ -108,7 +108,8 @@ pub(super) fn first_inputs(home: &Path, stores: &StoreWorkers) -> Vec<Input> {
     let queues = stores.queues().into_iter();
     let ends =
         queues.flat_map(|queue| queue.wait(hedgerow_copies::log::log_ends).unwrap_or_default());
-    notes.chain(ends).map(Input::Lineage).collect()
+    let missing = stores.missing().into_iter().map(LineageReport::DiskMissing);
+    notes.chain(ends).chain(missing).map(Input::Lineage).collect()
 }
 
 /// The notes of both halves, the older ones first. The node ignores damaged notes.

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, timeout};
 
 use crate::agent::{AskError, Client};
-use crate::board::home::SERVICES;
 use crate::runtime::Workers;
 
 /// A supervisor is paused while its state is captured. The other instances must not wait for that.
@@ -128,7 +127,7 @@ impl LocalInstance {
         request: Operation,
     ) -> io::Result<Option<T>> {
         let name = self.instance.to_string();
-        let folder = self.client.home.join(SERVICES).join(&name).join(CONTAINERS);
+        let folder = self.client.service_folder(&name).join(CONTAINERS);
         supervisor_socket::ask(&folder, &name, request).await
     }
 

@@ -20,6 +20,7 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::SliceStart;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::places;
 use hedgerow_sys::tasks::spawn;
 use hedgerow_volume::volume::{Chunk, Slot};
 use tokio::task::JoinHandle;
@@ -104,8 +105,10 @@ impl Client {
         };
         let suspects = async {
             while self.runs_after(SUSPECT_INTERVAL).await {
-                let data_folder = PathBuf::from(&*self.home);
-                self.read_disk(move |_| reclaim_space_for_plain_services(&data_folder)).await;
+                let further = places::on_further_disks(&self.home).into_iter().map(|it| it.1);
+                for data_folder in further.chain([PathBuf::from(&*self.home)]) {
+                    self.read_disk(move |_| reclaim_space_for_plain_services(&data_folder)).await;
+                }
                 for instance in self.scrubbed_instances().await {
                     self.drop_lost_states(&instance).await;
                     if let Err(error) =

@@ -27,6 +27,7 @@ use hedgerow_core::service::spec::{Fsync, is_service_name};
 use hedgerow_core::state::table::{CheckpointId, Row, Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::places;
 use hedgerow_sys::threads::SpawnThread as _;
 
 use crate::board::home::{COPIES, SERVICES};
@@ -314,7 +315,7 @@ impl Sweeper {
                 tracing::error!(instance = %of, %error, "its data cannot be set aside");
             }
         };
-        if !self.stores.of(instance).is_ok_and(|queue| queue.put(job)) {
+        if !self.stores.put(instance, job) {
             tracing::error!(%instance, "the disk does not keep up: its data cannot be set aside");
         }
     }
@@ -323,9 +324,10 @@ impl Sweeper {
 impl Sweep {
     /// Sets aside all data that is ready for that, and records it in the list. Blocks.
     pub(super) fn run(&self) {
-        let stores = Folder::open(self.home.join(COPIES));
         for instance in self.folders() {
             let folder = self.folder(&instance);
+            let data_folder = places::data_folder_of(&self.home, &instance.to_string());
+            let stores = Folder::open(data_folder.join(COPIES));
             let (epoch, last) = (self.epochs.get(&instance).copied(), self.last);
             let last_run = EpochMarker::read(&folder).ok().flatten().map(|mark| mark.epoch);
             let row = self.rewound.get(&instance);
@@ -406,7 +408,8 @@ impl Sweep {
         };
         let damaged = names(COPIES).filter_map(|it| Instance::with_ordinal(it.split_once('~')?.0));
         let names = names(SERVICES).chain(damaged.map(|instance| instance.to_string()));
-        names.filter_map(|name| self.owner(&name)).collect()
+        let further = places::on_further_disks(&self.home).into_iter().map(|(name, _)| name);
+        names.chain(further).filter_map(|name| self.owner(&name)).collect()
     }
 
     /// The instance that owns the folder with this name. `web.2` may be a service or an instance of `web`, and the
@@ -420,7 +423,7 @@ impl Sweep {
     }
 
     pub(super) fn folder(&self, instance: &Instance) -> PathBuf {
-        self.home.join(SERVICES).join(instance.to_string())
+        self.stores.service_folder(instance)
     }
 }
 

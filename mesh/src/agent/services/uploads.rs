@@ -1,7 +1,7 @@
 //! Fetches a state that an operator has uploaded into the store of the board that starts from it. Removes uploads after
 //! their use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_sys::places;
 use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use hedgerow_volume::parts::Part;
 use tokio::task::{AbortHandle, JoinSet};
@@ -26,7 +27,6 @@ use tokio::time::sleep;
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::board::home::SERVICES;
 use crate::remote::pipe::{NO_STATE, Pipe, failed};
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::{BY_BULK, StateReader, Which, on_thread, source};
@@ -93,7 +93,8 @@ impl Client {
         in_use: Option<CheckpointId>,
     ) -> Result<CheckpointId, ReplyError> {
         let (store, service) = (self.store_folder(name).await?, self.service_folder(name));
-        let (uploads, name, metered) = (Uploads::at(&self.home), name.to_string(), service.clone());
+        let (uploads, name, metered) =
+            (Uploads::of(&self.home, name), name.to_string(), service.clone());
         let stored = source::feed(pipe, first, |mut source| {
             on_thread(move || {
                 let _meter = Meter::start(&metered, Phase::Store);
@@ -164,7 +165,25 @@ impl Client {
     }
 
     pub(super) fn service_folder(&self, instance: &str) -> PathBuf {
-        self.home.join(SERVICES).join(instance)
+        places::service_folder(&self.home, instance)
+    }
+
+    /// Chooses the disk for the upload of an instance that does not exist yet. Fails if its disk is missing.
+    pub(in crate::agent) async fn place_upload(
+        &self,
+        name: &Name,
+        disk: Option<String>,
+    ) -> Result<(), ReplyError> {
+        let name = name.clone();
+        let new = self.query(move |services, node| {
+            let instance = node.directory().instance_named(&name);
+            (services.copies.stores(), row_of(node, &instance).is_none(), instance)
+        });
+        let (stores, is_new, instance) = new.await.map_err(failed)?;
+        if !is_new {
+            return stores.why_closed(&instance).map(failed).map_or(Ok(()), Err);
+        }
+        on_thread(move || stores.place(&instance, disk.as_deref())).await?.map_err(failed)
     }
 }
 
@@ -221,12 +240,30 @@ async fn fetch_with_retries(
     Ok(())
 }
 
+/// Chooses the disk of an instance that has no data here. Other data moves at its start, when the old version has ended.
+async fn place_first_state(client: &Client, instance: &Instance) -> Result<(), ReplyError> {
+    let of = instance.clone();
+    let found = client.query(move |services, node| {
+        let disk = node.ordered(&of).map(|(spec, _)| spec.disk().map(str::to_owned));
+        (services.copies.stores(), disk, node.newest_state(&of).is_some())
+    });
+    let (stores, disk, has_data) = found.await.map_err(failed)?;
+    let disk = disk.ok_or_else(|| failed("its order has not arrived yet"))?;
+    if disk.is_none() || has_data || client.services.workers.has(instance) {
+        return Ok(());
+    }
+
+    let instance = instance.clone();
+    on_thread(move || stores.place(&instance, disk.as_deref())).await?.map_err(failed)
+}
+
 /// Asks this board for the upload, and then each other one.
 async fn fetch(
     client: &Client,
     instance: &Instance,
     id: CheckpointId,
 ) -> Result<(Queue, Pin), ReplyError> {
+    place_first_state(client, instance).await?;
     let of = instance.clone();
     let found = client.query(move |services, node| {
         let others = node.members().iter().map(|(id, _)| *id).filter(|id| *id != node.id());
@@ -235,7 +272,7 @@ async fn fetch(
     });
     let (boards, queue, inputs) = found.await.map_err(failed)?;
     let (queue, name) = (queue.map_err(failed)?, instance.to_string());
-    let (uploads, of) = (Uploads::at(&client.home), name.clone());
+    let (uploads, of) = (Uploads::of(&client.home, &name), name.clone());
     let here = queue.run(move |worker| {
         uploads.movable(&of, id).map_or(Ok(false), |it| worker.storage.take_upload(&it))?;
         worker.storage.pin_given(id)
@@ -254,7 +291,7 @@ async fn fetch(
         };
         match result {
             Ok(cost) => {
-                let (uploads, name) = (Uploads::at(&client.home), name.clone());
+                let (uploads, name) = (Uploads::of(&client.home, &name), name.clone());
                 on_thread(move || uploads.remove_if_space_is_low(&name, id)).await?;
                 let instance = instance.clone();
                 let fetched = Input::Fetched { instance, id, from, result: Ok(cost) };
@@ -299,7 +336,14 @@ pub(super) async fn download(
 
 /// Removes the uploads from which a service has started, and the old uploads for which no service waits.
 async fn clean_up(client: &Client) -> Result<(), Gone> {
-    let uploads = Uploads::at(&client.home);
+    let further = places::on_further_disks(&client.home).into_iter().map(|(_, folder)| folder);
+    for data_folder in BTreeSet::from_iter(further.chain([client.home.to_path_buf()])) {
+        clean_up_disk(client, Uploads::at(&data_folder)).await?;
+    }
+    Ok(())
+}
+
+async fn clean_up_disk(client: &Client, uploads: Uploads) -> Result<(), Gone> {
     let listed = uploads.clone();
     let mut all = spawn_blocking(move || listed.list()).await.unwrap_or_default();
     if all.is_empty() {

@@ -1,62 +1,27 @@
-//! Measures what takes the space of this board's disk.
+//! Measures what takes the space of this board's disks.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use hedgerow_copies::aside::walk;
 use hedgerow_copies::offline::{folder_bytes, is_on_other_disk, stored_bytes};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::order::Instance;
 use hedgerow_sys::beneath::Folder;
-use hedgerow_sys::tasks::spawn;
-use tokio::sync::Mutex;
-use tokio::time::timeout;
+use hedgerow_sys::places;
 
 use super::data::on_thread;
 use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::board::faults;
-use crate::board::home::{Home, IMAGES, SERVICES};
-use crate::remote::usage::{BoardUsage, InstanceUsage};
-
-/// `status` waits no longer for the largest user. A later one gets the result.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// That result is used for this long, or for [`PAUSE_FACTOR`] times as long as its measurement has taken.
-const PAUSE_MIN: Duration = Duration::from_secs(30);
-const PAUSE_FACTOR: u32 = 50;
-
-/// The last result of [`Client::largest_user`]. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LargestUser(Arc<Mutex<Option<Measured>>>);
-
-#[derive(Debug)]
-struct Measured {
-    sentence: Option<String>,
-    valid_until: Instant,
-}
+use crate::board::home::{Home, IMAGES};
+use crate::remote::usage::{BoardUsage, DiskUsage, InstanceUsage};
+use crate::runtime::data::Leftover;
 
 /// An instance, the role of this board for it, and the name of its state folder if this board has its order.
 type Known = (Instance, &'static str, Option<String>);
 
 impl Client {
-    /// Says what takes most of the disk. None: that is unknown, or still being measured.
-    pub(super) async fn largest_user(&self) -> Option<String> {
-        let mut known = self.services.largest_user.0.clone().try_lock_owned().ok()?;
-        let client = self.clone();
-        let measured = spawn(async move {
-            let began = Instant::now();
-            if known.as_ref().is_none_or(|it| began >= it.valid_until) {
-                let sentence = name_largest(&client.usage().await.ok()?);
-                let valid_until = Instant::now() + PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
-                *known = Some(Measured { sentence, valid_until });
-            }
-            known.as_ref()?.sentence.clone()
-        });
-        timeout(ANSWER_TIMEOUT, measured).await.ok()?.ok()?
-    }
-
     /// Serves `Verb::GetUsage`. It visits each file.
     pub(in crate::agent) async fn usage(&self) -> Result<BoardUsage, Gone> {
         let known = self.query(|_, node| {
@@ -73,19 +38,21 @@ impl Client {
             Vec::from_iter(known)
         });
         let (known, leftovers, home) = (known.await?, self.leftovers().await?, self.home.clone());
-        let set_aside = leftovers.iter().filter(|it| it.service.is_some());
-        let set_aside_bytes = set_aside.map(|it| it.bytes).sum();
-        let prunable_bytes = leftovers.iter().map(|it| it.bytes).sum();
 
         on_thread(move || {
-            let disk = rustix::fs::statvfs(&*home);
+            let folders = places::data_folders(&home);
+            let mut disks = folders.iter().map(|folder| measure_disk(folder, &leftovers));
+            let first = disks.next().unwrap_or_default();
+
             let images = Folder::open(&*home).map(|top| walk::disk_bytes(&top, Path::new(IMAGES)));
+            let unused_images = leftovers.iter().filter(|it| it.service.is_none());
             BoardUsage {
-                disk_bytes: disk.map_or(0, |disk| disk.f_blocks * disk.f_frsize),
-                free_bytes: faults::free(&home).unwrap_or(0),
+                disk_bytes: first.disk_bytes,
+                free_bytes: first.free_bytes,
                 images_bytes: images.unwrap_or(0),
-                set_aside_bytes,
-                prunable_bytes,
+                set_aside_bytes: first.set_aside_bytes,
+                prunable_bytes: unused_images.fold(first.set_aside_bytes, |sum, it| sum + it.bytes),
+                further_disks: disks.collect(),
                 instances: known.into_iter().filter_map(|it| measure(&home, it)).collect(),
             }
         })
@@ -93,10 +60,29 @@ impl Client {
     }
 }
 
+fn measure_disk(data_folder: &Path, leftovers: &[Leftover]) -> DiskUsage {
+    let is_here = |it: &&Leftover| {
+        let further = Path::new(&it.path).ancestors().find(|it| places::is_further(it));
+        it.service.is_some() && further.unwrap_or(places::home_of(data_folder)) == data_folder
+    };
+    let size = rustix::fs::statvfs(data_folder).map_or(0, |disk| disk.f_blocks * disk.f_frsize);
+    DiskUsage {
+        path: mount_point_of(data_folder).unwrap_or_default(),
+        is_missing: !data_folder.exists(),
+        disk_bytes: size,
+        free_bytes: faults::free(data_folder).unwrap_or(0),
+        set_aside_bytes: leftovers.iter().filter(is_here).map(|it| it.bytes).sum(),
+    }
+}
+
+fn mount_point_of(data_folder: &Path) -> Option<String> {
+    Some(places::mount_point_of(data_folder)?.display().to_string())
+}
+
 /// None: the board has nothing of the instance.
 fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage> {
     let store = Home::at(home).store(&instance);
-    let service = home.join(SERVICES).join(instance.to_string());
+    let service = places::service_folder(home, &instance.to_string());
     let mut volumes = folder_bytes(&store, &service);
     let (data_bytes, history_bytes) = (volumes.values().sum(), stored_bytes(&store));
 
@@ -112,7 +98,9 @@ fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage>
         data_bytes > 0 || history_bytes != Some(0) || role == "active" && !volumes.is_empty();
     let (instance, role) = (instance.to_string(), role.to_owned());
     let is_on_other_disk = is_on_other_disk(&store, &service);
+    let disk = mount_point_of(&places::data_folder_of(home, &instance));
     is_here.then_some(InstanceUsage {
+        disk,
         instance,
         role,
         data_bytes,
@@ -120,46 +108,4 @@ fn measure(home: &Path, (instance, role, state): Known) -> Option<InstanceUsage>
         history_bytes,
         volumes,
     })
-}
-
-/// None: a history has too many files to count.
-fn name_largest(usage: &BoardUsage) -> Option<String> {
-    let mut users = vec![
-        (usage.images_bytes, "images".to_owned()),
-        (usage.set_aside_bytes, "data that is set aside".to_owned()),
-    ];
-    for it in &usage.instances {
-        let bytes = it.history_bytes? + if it.is_on_other_disk { 0 } else { it.data_bytes };
-        users.push((bytes, format!("the service {}", it.instance)));
-    }
-
-    let own_bytes: u64 = users.iter().map(|(bytes, _)| bytes).sum();
-    let other_bytes = usage.disk_bytes.saturating_sub(usage.free_bytes + own_bytes);
-    users.push((other_bytes, "other files than those of services".to_owned()));
-
-    let (bytes, user) = users.into_iter().max()?;
-    Some(format!("The largest part, {} MiB, is used by {user}", bytes >> 20))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_largest_user_may_be_another_program() {
-        let named = |disk_mib: u64, is_on_other_disk| {
-            let photos = InstanceUsage {
-                instance: "photos".to_owned(),
-                data_bytes: 60 << 20,
-                is_on_other_disk,
-                history_bytes: Some(0),
-                ..InstanceUsage::default()
-            };
-            let (disk_bytes, instances) = (disk_mib << 20, vec![photos]);
-            name_largest(&BoardUsage { disk_bytes, instances, ..BoardUsage::default() }).unwrap()
-        };
-        assert!(named(100, false).ends_with("60 MiB, is used by the service photos"));
-        assert!(named(200, false).contains("140 MiB, is used by other files"));
-        assert!(named(100, true).contains("100 MiB, is used by other files"));
-    }
 }

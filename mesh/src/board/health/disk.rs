@@ -48,6 +48,8 @@ struct State {
     calls: Requests,
     progress: Progress,
     has_state: bool,
+    /// The instances that need this disk. None: the whole board does.
+    users: Option<Vec<String>>,
     is_suspected: bool,
     probed_at: Option<Instant>,
     sampled_at: Option<Instant>,
@@ -55,8 +57,15 @@ struct State {
 
 impl Disk {
     /// Starts the thread of the disk. `sampler` is woken after a failed write.
-    pub(super) fn start(name: String, folder: PathBuf, sampler: Thread) -> io::Result<Arc<Self>> {
-        let disk = Arc::new(Self { name, folder, sampler: Some(sampler), ..Self::default() });
+    pub(super) fn start(
+        name: String,
+        folder: PathBuf,
+        users: Option<Vec<String>>,
+        sampler: Thread,
+    ) -> io::Result<Arc<Self>> {
+        let state = Mutex::new(State { users, ..State::default() });
+        let disk =
+            Arc::new(Self { name, folder, sampler: Some(sampler), state, ..Self::default() });
         repeat("hedgerow-probe", SAMPLE_INTERVAL, &disk, Self::inspect)?;
         Ok(disk)
     }
@@ -71,8 +80,9 @@ impl Disk {
         locked(&self.state).is_suspected = true;
     }
 
-    pub(super) fn set_has_state(&self, has_state: bool) {
-        locked(&self.state).has_state = has_state;
+    pub(super) fn set_use(&self, has_state: bool, users: Option<Vec<String>>) {
+        let mut state = locked(&self.state);
+        (state.has_state, state.users) = (has_state, users);
     }
 
     /// Does not touch the disk. None: nothing is known yet.
@@ -84,7 +94,8 @@ impl Disk {
         let failures = || [state.journal_error, state.probe_error].into_iter().flatten();
         let has_trouble = failures().next().is_some() || !state.progress.stalled_for.is_zero();
         let (free_bytes, total_bytes) = state.space.or(has_trouble.then_some((0, 0)))?;
-        let mut sample = DiskSample::new(self.name.clone(), true);
+        let mut sample = DiskSample::new(self.name.clone(), state.users.is_none());
+        sample.instances = state.users.clone().unwrap_or_default();
         sample.stalled_for = state.progress.stalled_for;
         sample.latency = state.progress.latency;
         sample.errors = state.errors;

@@ -59,7 +59,13 @@ impl Orders {
             let instance = Instance { service: name.clone(), ordinal }.to_string();
             let current = before.iter().find(|it| it.ordinal == ordinal);
             uploads.bytes += origin.bytes();
-            let uploaded = upload::put_state(&self.session, &instance, origin, current).await?;
+            let uploaded = upload::put_state(
+                &self.session,
+                (&instance, revision.spec.disk()),
+                origin,
+                current,
+            )
+            .await?;
             uploads.states.push((ordinal, uploaded));
         }
         if let Some(board) = former_board {
@@ -98,7 +104,8 @@ impl Orders {
                 .ok_or_else(|| Error::refused(NO_STATE, format!("{instance} has no state")))?;
             let origin = Origin::Board(&mut reader);
             uploads.bytes = origin.bytes();
-            at = upload::put_state(&self.session, &view.instance, origin, Some(&view)).await?;
+            at = upload::put_state(&self.session, (&view.instance, None), origin, Some(&view))
+                .await?;
         }
         if needs_run {
             let revision = self.present_revision(view.service()).await?;

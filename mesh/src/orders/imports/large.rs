@@ -175,20 +175,22 @@ fn describe(all: &[Large]) -> imports::Import {
         volumes: all.iter().map(|it| it.volume.clone()).collect(),
         entries: sizes().map(|it| it.entries).sum(),
         bytes: sizes().map(|it| it.bytes).fold(0, u64::saturating_add),
+        disk: None,
     }
 }
 
 /// Uploads the imports of a new service to the first board that has the space. Adds the upload to `uploads`.
 pub(in crate::orders) async fn upload(
     session: &Session,
-    name: &str,
+    spec: &ServiceSpec,
     all: &[Large],
     uploads: &mut Uploads,
 ) -> Result<()> {
     if all.is_empty() {
         return Ok(());
     }
-    let (import, mut failures) = (describe(all), Failures::default());
+    let import = imports::Import { disk: spec.disk().map(str::to_owned), ..describe(all) };
+    let (name, mut failures) = (&*spec.name, Failures::default());
     for board in states::boards_for(session, &[]).await?.others {
         let channel =
             match session.first_answer::<bool>(board.node, name, Verb::PutState, &import).await? {

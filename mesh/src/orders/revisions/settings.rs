@@ -63,6 +63,10 @@ impl Revision {
                 json!(undo_list::days_of(&self.spec).to_string()),
             );
         }
+        if let Some(disk) = self.spec.disk() {
+            fields.remove("extensions");
+            fields.insert("disk".to_owned(), json!(disk));
+        }
         fields.retain(|name, it| name != "health" || it["check"] != "None");
         let env = self.spec.env.iter().map(|(name, value)| (name.to_string(), json!(value)));
         fields.insert("env".to_owned(), env.collect());

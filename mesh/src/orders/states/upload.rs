@@ -147,10 +147,10 @@ impl Origin<'_> {
     }
 }
 
-/// Uploads a state, and returns its name. An instance that exists gets it on its active.
+/// Uploads a state, and returns its name. An instance that exists gets it on its active, and a new one on its `disk`.
 pub(in crate::orders) async fn put_state(
     session: &Session,
-    instance: &str,
+    (instance, disk): (&str, Option<&str>),
     mut origin: Origin<'_>,
     current: Option<&InstanceView>,
 ) -> Result<CheckpointId> {
@@ -166,7 +166,7 @@ pub(in crate::orders) async fn put_state(
     boards.retain(|board| current.is_none_or(|it| is_active_of(it, board)));
     let mut failures = Failures::default();
     for board in boards.iter().take(TRIES_MAX) {
-        let sent = match session.task_for(board.node, instance, Verb::PutState, &()).await? {
+        let sent = match session.task_for(board.node, instance, Verb::PutState, &disk).await? {
             Ok(channel) => send_state(session, &channel, manifest.as_ref(), &mut origin).await,
             Err(error) => Err(error),
         };

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_sys::beneath::{Folder, Link, Resolution, Status};
 use hedgerow_sys::files::READ_ONLY;
 use hedgerow_sys::layout::FOLDERS;
+use hedgerow_sys::places;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
@@ -224,7 +225,12 @@ fn grants_nothing(link: &Link, target: &Path) -> bool {
 
 /// Whether `target` is in a folder of Hedgerow, or has one in it.
 fn is_reserved(service: &Path, target: &Path) -> bool {
-    let Some(home) = service.parent().and_then(Path::parent) else { return false };
+    let Some(data_folder) = service.parent().and_then(Path::parent) else { return false };
+    let all = places::data_folders(places::home_of(data_folder));
+    all.iter().any(|data_folder| is_reserved_in(data_folder, target))
+}
+
+fn is_reserved_in(home: &Path, target: &Path) -> bool {
     let real = |path: &Path| {
         Resolution::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real)
     };
@@ -271,6 +277,11 @@ impl LinkId {
     fn of(link: &Link) -> Self {
         Self { path: text(&link.path), modified: link.status.modified }
     }
+}
+
+/// The paths of the marks of the service in this folder.
+pub(crate) fn marks_of(service: &Path) -> [PathBuf; 2] {
+    [START, END].map(|kind| mark_path(service, kind)).map(|(folder, name)| folder.join(name))
 }
 
 /// The folder and the name of a marker.

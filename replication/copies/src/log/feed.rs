@@ -138,10 +138,24 @@ impl Feeds {
             _ => return,
         };
 
+        self.follow_store(instance);
         let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
         let is_running = self.running.contains(instance);
         feed.update(|shared| shared.set_running(is_running));
         feed.started.notify_one();
+    }
+
+    /// Replaces a feed whose store was opened again, perhaps on another disk.
+    fn follow_store(&mut self, instance: &Instance) {
+        let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
+        let Some(store) = self.stores.known(instance) else { return };
+        if feed.site.as_ref().is_some_and(|site| Arc::ptr_eq(site, &store.site)) {
+            return;
+        }
+
+        let (epoch, need) = (feed.epoch, feed.shared().ledger.need.clone());
+        self.by_instance.remove(instance);
+        self.need(instance, epoch, need);
     }
 
     /// A new state can be fetched.

@@ -31,7 +31,7 @@ use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::layout::LogFolder;
 use crate::locked;
 use crate::queue::StoreWorkers;
-use crate::site::Site;
+use crate::site::{LogReceiver, Site};
 use crate::state::ckpt;
 
 /// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
@@ -80,7 +80,12 @@ impl Inboxes {
         let site = self.stores.of(instance).map_err(io::Error::other)?.site;
         let session = Arc::new(Session { epoch, site, bases, mailbox, posted, receipt });
 
-        let folder = self.stores.log_folder(instance);
+        let receiver: Arc<dyn LogReceiver> = session.clone();
+        *locked(&session.site.inbox) = Some(Arc::downgrade(&receiver));
+        // The store may have closed before it knew this session.
+        self.stores.of(instance).map_err(io::Error::other)?;
+
+        let folder = session.site.log_folder();
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
             let Some(_locked) = own.lock_unless_closed(&own.site.inbox_lock) else { return };
@@ -187,6 +192,12 @@ enum Work {
     Link(TcpStream, Key),
     Idle,
     End,
+}
+
+impl LogReceiver for Session {
+    fn end(&self) {
+        self.close();
+    }
 }
 
 impl Session {

@@ -6,9 +6,10 @@ use std::path::Path;
 use hedgerow_files::wire::Control;
 use hedgerow_replication::chunk::{CHUNK_BYTES, chunk_bytes_for};
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
-use rustix::fs::{fstatfs, renameat};
+use rustix::fs::renameat;
 use rustix::io::Errno;
 
+use crate::disk::has_suitable_file_system;
 use crate::folder::legacy::is_own_link;
 use crate::folder::{is_own_folder, links};
 use crate::site::Site;
@@ -16,9 +17,6 @@ use crate::state::page_bytes;
 
 /// With `never` in this variable of the agent, data that has manifests keeps them.
 const VARIABLE: &str = "HEDGEROW_IN_PLACE";
-/// File systems with hard links, modes and safe renames: ext4, XFS, btrfs, F2FS, ZFS, tmpfs and overlayfs.
-const FILE_SYSTEMS: [u32; 7] =
-    [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 impl Site {
     /// Whether a state folder without a file server can be in place at its next start.
@@ -91,10 +89,6 @@ pub(crate) fn can_hold_volume(store: &Path) -> bool {
     // An error must not start a second copy of the other kind.
     chunk_bytes_for(page_bytes()) == CHUNK_BYTES
         && Folder::open(store).and_then(|store| has_suitable_file_system(&store)).unwrap_or(true)
-}
-
-fn has_suitable_file_system(folder: &Folder) -> io::Result<bool> {
-    Ok(FILE_SYSTEMS.contains(&(i128::from(fstatfs(folder)?.f_type) as u32)))
 }
 
 fn is_turned_off() -> bool {

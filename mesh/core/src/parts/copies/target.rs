@@ -108,14 +108,20 @@ impl Copies {
         }
     }
 
-    /// The disk is nearly full. Deletes each default history, and the older half of the others, before this board has
+    /// The further disk `of` an instance is nearly full, or else that of the data folder. Deletes each default history, and the older half of the others, before this board has
     /// to refuse a new state. If that is not enough, this is called again.
-    pub(crate) fn evict_history(&mut self, ctx: &mut CallContext<'_>) {
+    pub(crate) fn evict_history(&mut self, ctx: &mut CallContext<'_>, of: Option<&Instance>) {
         // Each store of the board reports its disk, and removing takes a moment.
         if self.evicted_at.values().any(|at| ctx.now < *at + EVICTION_INTERVAL) {
             return;
         }
-        let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
+        let disk_of =
+            |instance: &Instance| ctx.specs.get(&ctx.table()?.row(instance)?.spec)?.disk();
+        let is_on_disk = |it: &&Instance| match of.map(|of| (of, disk_of(of))) {
+            Some((of, None)) => *it == of,
+            known => disk_of(it) == known.and_then(|(_, disk)| disk),
+        };
+        let held: Vec<Instance> = ctx.holdings.instances().filter(is_on_disk).cloned().collect();
         for instance in held {
             self.trim_default_history(ctx, &instance, 100);
             let count = ctx.holdings.own(&instance).count();

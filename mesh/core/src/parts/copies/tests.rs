@@ -408,13 +408,13 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
     copies.on_table(&mut board.ctx(24_000_000));
     board.set_table(3, vec![row.clone()]);
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
-    copies.evict_history(&mut board.ctx(24_000_000));
+    copies.evict_history(&mut board.ctx(24_000_000), None);
     assert_eq!(held(&board), [35, 39, 40]);
     assert!(copies.evicted_at(&kv()).is_some());
     // Another store reports the same disk.
-    copies.evict_history(&mut board.ctx(24_001_000));
+    copies.evict_history(&mut board.ctx(24_001_000), None);
     assert_eq!(held(&board), [35, 39, 40]);
-    copies.evict_history(&mut board.ctx(24_010_000));
+    copies.evict_history(&mut board.ctx(24_010_000), None);
     assert_eq!(held(&board), [39, 40], "the newest states are not given up");
     let mut kept = board.effects().into_iter().filter_map(|effect| match effect {
         Effect::Keep { states, .. } => Some(states.len()),
@@ -452,7 +452,7 @@ fn a_default_history_gives_way_without_a_warning() {
         assert_eq!(oldest(&board), 2);
         copies.trim_default_history(&mut board.ctx(end_ms), &kv(), 50);
         assert_eq!(oldest(&board), 7);
-        copies.evict_history(&mut board.ctx(end_ms));
+        copies.evict_history(&mut board.ctx(end_ms), None);
         assert_eq!((oldest(&board), copies.evicted_at(&kv())), (9, None));
     }
 }

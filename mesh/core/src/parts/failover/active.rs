@@ -510,7 +510,7 @@ impl Failover {
                 _ => self.on_ended(ctx, instance, exit),
             },
             // The folder may be back when the disk works again.
-            Report::Lost { .. } if ctx.has_failed_disk(&ctx.me.id()) => {
+            Report::Lost { .. } if ctx.has_failed_disk(instance) => {
                 self.on_missing(ctx, instance, "its disk has failed".to_owned());
             }
             Report::Lost { .. } => {
@@ -553,7 +553,7 @@ impl Failover {
             return self.notify_copies(instance);
         }
         // A folder on a failed disk is not lost. Only rule `giving-way-keeps-data` may leave it behind.
-        if ctx.has_failed_disk(&ctx.me.id()) {
+        if ctx.has_failed_disk(instance) {
             assignment.data.missing_since = None;
         }
 
@@ -743,6 +743,10 @@ impl Assignment {
     fn choose_begin(&mut self, ctx: &CallContext<'_>, spec: &ServiceSpec) -> Option<Begin> {
         if spec.state.is_none() {
             return Some(Begin::Empty { anew: false });
+        }
+        if ctx.holdings.lacks_disk(&self.row.instance()) {
+            // The driver starts nothing, and says why.
+            return Some(Begin::GoOn { after_power_cut: None });
         }
 
         let resumes = self.data.began == Some(self.row.epoch);

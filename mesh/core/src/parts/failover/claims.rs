@@ -68,7 +68,7 @@ impl Failover {
         let Some(assignment) = self.assignments.get(instance) else { return };
         // An operator removes a service in order to make a full disk work again.
         let frees_disk =
-            |claimed| claimed == Claimed::Stopped && ctx.disk_fault(&ctx.me.id()).is_some();
+            |claimed| claimed == Claimed::Stopped && ctx.own_disk_fault(instance).is_some();
         if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment)
             && (!assignment.must_delay(claimed, ctx.now) || frees_disk(claimed))
         {

@@ -11,10 +11,12 @@ use super::active::proof::Proof;
 use super::recoveries::relies_on_fsyncs;
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId};
+use crate::base::machine::Time;
 use crate::interface::lineage::{Position, Preserve};
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::service::spec::Fsync;
+use crate::state::holdings::Holdings;
 use crate::state::lineage::{Fork, Setback};
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::WIRE_COMPARES;
@@ -35,6 +37,28 @@ impl Failover {
         }
     }
 
+    /// The disk may have lost writes, or may be another one. So its data needs the same proofs as after a boot.
+    pub(crate) fn on_disk_returned(
+        &mut self,
+        holdings: &mut Holdings,
+        instance: &Instance,
+        now: Time,
+    ) {
+        self.check_abilities_soon(now);
+        let Some(lineage) = holdings.lineages.get_mut(instance) else { return };
+        lineage.compared.clear();
+
+        match self.assignments.get_mut(instance) {
+            Some(active) => {
+                active.last_exit = None;
+                if active.proof == Proof::Settled {
+                    active.proof = Proof::Awaited(None);
+                }
+            }
+            None => lineage.is_checked = false,
+        }
+    }
+
     /// Follows a newer table. Call it after [`Self::on_table`].
     pub(crate) fn follow_lineages(&mut self, ctx: &mut CallContext<'_>) {
         let is_first_table = core::mem::take(&mut self.awaits_first_table);
@@ -49,7 +73,8 @@ impl Failover {
         for row in &newest.table.rows {
             let instance = row.instance();
             let has_role = row.boards().any(|board| board == me);
-            let has_data = ctx.holdings.own(&instance).next().is_some();
+            let has_data =
+                ctx.holdings.own(&instance).next().is_some() || ctx.holdings.lacks_disk(&instance);
             let needs_lineage = has_data || (has_role && ctx.has_state(row));
             if !needs_lineage {
                 ctx.holdings.lineages.remove(&instance);
@@ -113,7 +138,7 @@ impl Failover {
         // A row from the journal may be as old as the image.
         let row = self.row(ctx, instance).filter(|_| ctx.directory.newest().is_some());
         let Some(row) = row.filter(|row| [from, ctx.me.id()].contains(&row.active)) else { return };
-        if ctx.holdings.lineage(instance).is_none() {
+        if ctx.holdings.lineage(instance).is_none() || ctx.holdings.lacks_disk(instance) {
             return;
         }
 
@@ -315,6 +340,10 @@ fn send_comparison(ctx: &mut CallContext<'_>, instance: &Instance, to: NodeId, i
     let Some(note) = ctx.holdings.lineages.get(instance).map(|lineage| &lineage.note) else {
         return;
     };
+    // An empty extent would tell the peer that this board has no newer data.
+    if ctx.holdings.lacks_disk(instance) {
+        return;
+    }
     let confirmed = note.confirmed.filter(|(by, _)| *by == to);
     let comparison = Comparison {
         instance: instance.clone(),

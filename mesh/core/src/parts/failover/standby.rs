@@ -156,7 +156,7 @@ impl Failover {
 
         let active_may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
         // With a failed disk, this board could neither start the service nor pass it on, and the active may come back.
-        let waits = (is_unable && active_may_return) || ctx.has_failed_disk(&ctx.me.id());
+        let waits = (is_unable && active_may_return) || ctx.has_failed_disk(&instance);
         let from = from.filter(|_| row.ready && !waits)?;
 
         let is_first_claim = watch.asked.replace(ctx.now).is_none();

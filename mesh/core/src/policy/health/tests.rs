@@ -128,3 +128,19 @@ fn the_largest_verdict_fits_into_a_record() {
     record.set_health(&Health::default());
     assert!(record.extensions.is_empty());
 }
+
+#[test]
+fn a_further_disk_may_wake_up_and_its_fault_concerns_only_its_instances() {
+    let mut board = Fixture::default();
+    for (seconds, expected) in [(15, None), (30, Some(HealthFault::Stalled))] {
+        let health = board.after(
+            0,
+            card(|it| {
+                (it.is_essential, it.instances) = (false, vec!["films".to_owned()]);
+                it.stalled_for = Duration::from_secs(seconds);
+            }),
+        );
+        assert_eq!(health.sickness, None);
+        assert_eq!(board.assessment.of_instances()["films"].fault, expected);
+    }
+}

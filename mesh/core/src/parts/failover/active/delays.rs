@@ -82,8 +82,9 @@ impl Assignment {
         disk_stall: Duration,
         preset: &Preset,
     ) {
-        let (me, now) = (ctx.me.id(), ctx.now);
-        let has_fault = ctx.disk_fault(&me).is_some();
+        let (instance, now) = (self.row.instance(), ctx.now);
+        let has_fault = ctx.own_disk_fault(&instance).is_some();
+        let disk_stall = disk_stall.max(ctx.holdings.disk_of(&instance).stalled_for);
         let awaits_capture = self.awaits_own_capture(ctx);
         let awaits_journal = self.has_shim() && self.durable.began < Some(self.row.epoch);
         let is_slow = awaits_capture || disk_stall >= OWN_DELAY_MIN;
@@ -93,7 +94,8 @@ impl Assignment {
         if has_fault {
             self.delays.fault_at = now;
         }
-        self.delays.is_disk_blocked = ctx.has_failed_disk(&me) || disk_stall >= DISK_STALL_SHOWN;
+        self.delays.is_disk_blocked =
+            ctx.has_failed_disk(&instance) || disk_stall >= DISK_STALL_SHOWN;
         let lags =
             |node: &NodeId| self.needs_followers() && !awaits_capture && !self.log.is_close(*node);
         let standby = self.row.standby.filter(lags);

@@ -273,7 +273,7 @@ impl Assignment {
         // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
         let gains = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
         // If this board could answer no fsync alone, any standby is the better chance.
-        let can_answer_alone = !ctx.has_failed_disk(&ctx.me.id()) && !self.is_giving_way();
+        let can_answer_alone = !ctx.has_failed_disk(&row.instance()) && !self.is_giving_way();
 
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;

@@ -83,7 +83,7 @@ impl Assignment {
     fn own_fault(&self, ctx: &CallContext<'_>) -> Option<HealthFault> {
         let is_unrecorded = self.durable.assigned < Some(self.row.epoch);
         let hangs = is_unrecorded && ctx.now.since(self.appointed) >= JOURNAL_TIMEOUT;
-        ctx.disk_fault(&ctx.me.id())
+        ctx.own_disk_fault(&self.row.instance())
             .or(hangs.then_some(HealthFault::Stalled))
             .or(self.is_blocked_by_store(ctx).then_some(HealthFault::Full))
     }

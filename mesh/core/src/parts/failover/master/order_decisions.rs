@@ -156,7 +156,7 @@ fn check_move(
         Err(Gap::Unable(standby)) => CommandError::StandbyUnable(ctx.name_of(&standby), name),
         Err(Gap::Sick(_)) => stays("that board is sick".to_owned()),
         // A sick active may give way without a last copy.
-        Err(Gap::NotCaptured(_)) if ctx.disk_fault(&row.active).is_some() => return Ok(()),
+        Err(Gap::NotCaptured(_)) if ctx.has_faulty_disk(&row.active) => return Ok(()),
         Err(Gap::NotCaptured(why)) => stays(format!("its state cannot be copied: {why}")),
         Err(Gap::DrillFailed(standby) | Gap::OtherFormat(standby)) => {
             stays(unreadable(ctx.protection(), row, &standby))

@@ -9,6 +9,7 @@ use core::time::Duration;
 use crate::base::bounded::Text;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
+use crate::interface::health::HealthFault;
 use crate::interface::io::{Effect, Event};
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover, want_spec};
@@ -111,6 +112,10 @@ impl Failover {
             }
             ability.poll_at = ability.check_at;
             let Some(able) = ability.able.as_ref().map(Result::is_ok) else { continue };
+            // A check may never end on a stalled disk.
+            let has_failed_disk =
+                ctx.holdings.disk_of(&instance).fault.is_some_and(|it| it != HealthFault::Full);
+            let able = able && !has_failed_disk;
             let is_known = row.standby == Some(ctx.me.id()) && row.able == Some(able);
             if !is_known {
                 ability.poll_at = ability.check_at.min(ctx.now + RESEND_INTERVAL);
