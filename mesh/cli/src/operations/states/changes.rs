@@ -17,9 +17,12 @@ use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::text::{Table, wrap};
+use crate::operations::board_lookup;
 
 /// Their names are in memory, so a larger state is not compared.
 const FILES_MAX: usize = 300_000;
+/// The free space is not checked for a smaller copy, because that visits each file of the board.
+const CHECKED_BYTES_MIN: u64 = 8 << 20;
 /// So many files of each kind of change are named in a text.
 const SHOWN_MAX: usize = 10;
 
@@ -40,6 +43,11 @@ pub(crate) struct Changes {
     changed: Vec<File>,
     /// The files that would go.
     removed: Vec<File>,
+    /// Whether the board lacks the space for a copy of the files that would change or go.
+    lacks_space: bool,
+    /// The present size of those files.
+    #[serde(skip)]
+    replaced_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -100,7 +108,20 @@ async fn to_files(
     let compared_at = reader.at().filter(|_| present.is_some() || reader.doubt().is_some());
 
     let changes = compare(files_of(reader).await?, wanted);
-    Ok(Changes { object: name.to_string(), compared_at, ..changes })
+    let lacks_space = changes.replaced_bytes >= CHECKED_BYTES_MIN
+        && free_bytes(context, name).await.is_some_and(|free| free < changes.replaced_bytes);
+    Ok(Changes { object: name.to_string(), compared_at, lacks_space, ..changes })
+}
+
+/// The free space on the disk on which an instance runs. None: its board does not tell.
+async fn free_bytes(context: &Context, name: &ShortName) -> Option<u64> {
+    let view = context.orders().find(&name.to_string()).await.ok()??;
+    let board = board_lookup::board(context, &view.active).await.ok()?;
+    let usage = context.orders().usage(&board).await.ok()?;
+
+    let disk = &usage.instances.iter().find(|it| it.instance == view.instance)?.disk;
+    let further = usage.further_disks.iter().find(|it| Some(&it.path) == disk.as_ref());
+    Some(further.map_or(usage.free_bytes, |it| it.free_bytes))
 }
 
 /// None: there are too many.
@@ -153,11 +174,15 @@ fn compare(present: Option<Files>, wanted: Option<Files>) -> Changes {
     for (path, version) in wanted {
         match present.remove(&path) {
             None => changes.added.push(file(&path, version.0)),
-            Some(other) if other != version => changes.changed.push(file(&path, version.0)),
+            Some(other) if other != version => {
+                changes.replaced_bytes += other.0;
+                changes.changed.push(file(&path, version.0));
+            }
             Some(_) => {}
         }
     }
     changes.removed.extend(present.iter().map(|(path, (bytes, _))| file(path, *bytes)));
+    changes.replaced_bytes += present.values().map(|(bytes, _)| bytes).sum::<u64>();
     changes
 }
 
@@ -175,6 +200,10 @@ impl Changes {
         }
         if let Some(unix) = self.compared_at {
             summary += &format!(" Changes after {} are not compared, and go too.", at::local(unix));
+        }
+        if self.lacks_space {
+            summary += " Its board has no space for a copy of the present files. They stay only as a state, which a full disk \
+                        can remove: `export` them first if you may need them.";
         }
 
         let mut table = Table::new(&["FILE", "SIZE", "EFFECT"]);

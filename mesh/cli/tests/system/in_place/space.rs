@@ -163,6 +163,7 @@ fn a_restore_from_a_backup_needs_space_only_for_what_differs() {
     let first_path = |kind: &str| preview["changes"][0][kind][0]["path"].as_str();
     let paths = ["added", "changed", "removed"].map(first_path);
     assert_eq!(paths, [None, Some("data"), Some("clip")], "{preview}");
+    assert_eq!(preview["changes"][0]["lacks_space"], true, "{preview}");
     assert!(content(&live_folder(&cluster, 1)) == replaced);
 
     let said = cluster.boards[0].text(&restore).out;
