@@ -108,28 +108,26 @@ fn one_board_keeps_each_second_until_the_history_is_turned_off() {
 }
 
 #[test]
-fn the_undo_of_a_restore_has_the_writes_of_the_stop() {
+fn the_undo_of_a_restore_has_the_last_writes() {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };
-    let script =
-        "trap \"sleep 2; echo last > state/word; sync state/word; exit\" TERM; sleep 1000 & wait";
+    let script = "while date +%N >> state/ticks; do sync state/ticks; sleep 0.02; done";
     let text = ALONE.replace("['sleep', '1000']", &format!("['sh', '-c', '{script}']"));
     cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
     until_history_is_open(&cluster);
-    let (time, _) = change(&cluster, 1, "echo one | tee word > data; sync word data");
-    change(&cluster, 1, "echo two > word; sync word");
+    let (time, _) = change(&cluster, 1, "touch word data");
+    change(&cluster, 1, "touch word");
 
     let said = cluster.boards[0].text(&["restore", "notes", "--at", &time, "--yes"]).out;
     let undo = said.split_whitespace().skip_while(|word| *word != "--at").nth(1).expect(&said);
-    let word = || fs::read_to_string(live_folder(&cluster, 1).join("word")).unwrap();
-    assert_eq!(word(), "one\n");
-    cluster.boards[0].json(&[
-        "restore",
-        "notes",
-        "--at",
-        undo.trim_end_matches(['`', '.']),
-        "--yes",
-    ]);
-    assert_eq!(word(), "last\n");
+    let listed = cluster.boards[0].json(&["prune", "notes", "--dry-run"]);
+    let set_aside = Path::new(listed["items"][0]["path"].as_str().unwrap());
+    let written = fs::read(set_aside.join("ticks")).unwrap();
+
+    let undo = undo.trim_end_matches(['`', '.']);
+    cluster.boards[0].json(&["restore", "notes", "--at", undo, "--yes"]);
+    let restored = fs::read(live_folder(&cluster, 1).join("ticks")).unwrap();
+    // The last line may not have been synced.
+    assert!(restored.starts_with(&written[..written.len() - 10]));
 }
 
 #[test]

@@ -519,6 +519,11 @@ impl Failover {
                     assignment.lost |= assignment.run == Run::Starting;
                     assignment.run = Run::Idle;
                     assignment.claim_at = ctx.now;
+                    if assignment.data.missing_since.take().is_some() {
+                        // The advice about a missing disk no longer holds.
+                        assignment.last_exit = None;
+                        self.announce_serving(ctx, instance, &List::new());
+                    }
                     self.notify_copies(instance);
                 }
             }

@@ -49,12 +49,8 @@ impl Failover {
         lineage.compared.clear();
 
         match self.assignments.get_mut(instance) {
-            Some(active) => {
-                active.last_exit = None;
-                if active.proof == Proof::Settled {
-                    active.proof = Proof::Awaited(None);
-                }
-            }
+            Some(active) if active.proof == Proof::Settled => active.proof = Proof::Awaited(None),
+            Some(_) => {}
             None => lineage.is_checked = false,
         }
     }
