@@ -30,9 +30,9 @@ pub(crate) mod history;
 pub(crate) mod imports;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;
-#[cfg(feature = "control")]
 #[cfg(any(feature = "containers", feature = "orders"))]
 pub(crate) mod reset;
+#[cfg(feature = "control")]
 mod splice;
 #[cfg(feature = "net")]
 pub(crate) mod states;
