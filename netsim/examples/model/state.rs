@@ -143,7 +143,7 @@ impl Hash for State {
         });
         state.write_u128(workers);
         let sent = self.sent.iter().fold(0, |of, table| of << 16 | Table::packed(*table));
-        let owners = self.owners.iter().fold(sent, |of, owner| byte(of, owner.map_or(9, |w| w)));
+        let owners = self.owners.iter().fold(sent, |of, owner| byte(of, owner.unwrap_or(9)));
         let flags = u8::from(self.voted_twice) | u8::from(self.epoch_shared) << 1;
         let rest = [self.crashes_left.0, self.crashes_left.1, flags, self.death.unwrap_or(9)];
         state.write_u128(rest.into_iter().fold(owners, byte));
@@ -246,7 +246,7 @@ impl Table {
 impl Master {
     /// All fields, with four bits each.
     fn packed(&self) -> u128 {
-        let voted = |v: Voted| [v.term, v.vote.map_or(9, |vote| vote)];
+        let voted = |v: Voted| [v.term, v.vote.unwrap_or(9)];
         let role = match self.role {
             Role::Follower => [0; 7],
             Role::Candidate(votes) => [1, votes, 0, 0, 0, 0, 0],

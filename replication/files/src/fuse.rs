@@ -13,20 +13,20 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{
-    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx,
-    ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, StatxAttr,
+    StatxMask, Whence, WriteFlags,
 };
 use rustix::fs::{SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
 pub(crate) use self::convert::errno;
 use self::convert::{
-    CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, timespec,
+    CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, raw_mode, timespec,
 };
 use self::listing::Listing;
 use self::write::Write;
@@ -49,6 +49,8 @@ impl Filesystem for Requests {
             | listing::flags();
         let refused = || io::Error::other("the kernel refuses the settings of the mount");
 
+        // The parts of a direct write must arrive in order, and a full disk must be able to shorten it.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config.add_capabilities(wanted & config.capabilities()).map_err(|_| refused())?;
         config.set_max_write(REQUEST_BYTES_MAX).map(drop).map_err(|_| refused())
     }
@@ -73,7 +75,6 @@ impl Filesystem for Requests {
         _: &Request,
         id: INodeNo,
         _: Option<FileHandle>,
-        _flags: u32,
         _: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -90,21 +91,13 @@ impl Filesystem for Requests {
         &self,
         request: &Request,
         id: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+        let mode = mode.map(|mode| mode.bits().into());
         let (atime, mtime) = (atime.map(timespec), mtime.map(timespec));
         let caller = caller(request);
         let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
@@ -133,14 +126,16 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         device: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, umask));
-        let new = New::Node(device.into());
+        let (new, mode) = (New::Node(device.into()), raw_mode(kind, mode));
         self.0.change(move |tree| tree.create(name, new, mode, creator), entry(reply));
     }
 
@@ -149,12 +144,14 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, umask));
+        let mode = raw_mode(FileType::Directory, mode);
         self.0.change(move |tree| tree.create(name, New::Folder, mode, creator), entry(reply));
     }
 
@@ -165,9 +162,10 @@ impl Filesystem for Requests {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (name, creator) = (named(parent, name), creator(request, owner, 0));
+        let (name, creator) = (named(parent, name), creator(request, owner, Mode::empty()));
         self.0.change_with(
             target.as_os_str().as_bytes(),
             move |tree, target| tree.create(name, New::Symlink(target), 0o777, creator),
@@ -180,15 +178,16 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _drops_privileges: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, umask));
-        let access = access_mode(OpenFlags(flags));
+        let (access, mode) = (access_mode(flags), raw_mode(FileType::RegularFile, mode));
         let reply = created(self.0.clone(), access, reply);
         self.0.change(move |tree| tree.create(name, New::Open(access), mode, creator), reply);
     }
@@ -197,15 +196,16 @@ impl Filesystem for Requests {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _drops_privileges: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let creator = creator(request, owner, umask);
-        let access = access_mode(OpenFlags(flags));
+        let (access, mode) = (access_mode(flags), raw_mode(FileType::RegularFile, mode));
         let reply = created(self.0.clone(), access, reply);
         self.0.change(move |tree| tree.create_unnamed(parent.0, access, mode, creator), reply);
     }
@@ -346,10 +346,10 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let (mode, caller) = (mode.cast_unsigned(), caller(request));
+        let (mode, caller) = (mode.bits().cast_unsigned(), caller(request));
         let (file, size) = match self.0.file(id.0, AccessMode::Write) {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
@@ -370,19 +370,18 @@ impl Filesystem for Requests {
         _: &Request,
         id: INodeNo,
         _: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
-        let to = match (u64::try_from(offset), whence) {
-            (Ok(offset), SEEK_DATA) => SeekFrom::Data(offset),
-            (Ok(offset), SEEK_HOLE) => SeekFrom::Hole(offset),
-            _ => return reply.error(errno(Errno::NXIO)),
+        let to = match whence {
+            Whence::Data => SeekFrom::Data(offset),
+            Whence::Hole => SeekFrom::Hole(offset),
         };
 
         let file = self.0.file(id.0, AccessMode::Read);
         match file.and_then(|(file, _)| self.0.opened.seek(id.0, &file, to)) {
-            Ok(offset) => reply.offset(offset.cast_signed()),
+            Ok(offset) => reply.offset(offset),
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -501,12 +500,13 @@ impl Filesystem for Requests {
         id: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: fuser::XattrFlags,
         _position: u32,
+        _drops_setgid: bool,
         reply: ReplyEmpty,
     ) {
         let (name, caller) = (name.as_bytes().to_vec(), caller(request));
-        let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
+        let flags = XattrFlags::from_bits_retain(flags.bits().cast_unsigned());
         self.0.change_with(
             value,
             move |tree, value| tree.set_xattr(id.0, &name, Some((value, flags)), caller),
@@ -567,5 +567,3 @@ thread_local! {
 pub(crate) const REQUEST_BYTES_MAX: u32 = 256 << 10;
 const OPEN: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
 const OPEN_FOLDER: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_CACHE_DIR);
-const SEEK_DATA: i32 = 3;
-const SEEK_HOLE: i32 = 4;

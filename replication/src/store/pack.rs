@@ -252,7 +252,7 @@ impl Footer {
             end.is_some_and(|end| end <= footer_at) && place.len as usize <= max
         };
         let mut all = Vec::with_capacity(body / FOOTER_ENTRY_BYTES);
-        for entry in checked[..body].chunks_exact(FOOTER_ENTRY_BYTES) {
+        for entry in checked[..body].as_chunks::<FOOTER_ENTRY_BYTES>().0 {
             let mut fields = Fields(entry);
             let id = ChunkId(fields.array());
             let place = Place { offset: fields.u64(), len: fields.u32() };

@@ -76,8 +76,8 @@ fn synced_progress_survives_a_power_loss() {
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
     let mut receiver = Receiver::open(&mut store, SHOP, transfer.header.bytes()).unwrap();
-    for index in 0..transfer.segments.len() - 1 {
-        receiver.accept(u32::try_from(index).unwrap(), &transfer.segments[index]).unwrap();
+    for (index, segment) in (0..).zip(transfer.segments.split_last().unwrap().1) {
+        receiver.accept(index, segment).unwrap();
     }
     vfs.crash(Loss::Whole);
     let receiver = Receiver::open(&mut open(&vfs), SHOP, transfer.header.bytes()).unwrap();

@@ -125,7 +125,7 @@ fn exit_code(context: &Context, ended: Outcome<u8>) -> Outcome<u8> {
             "ended" => 137,
             _ => return Err(failure),
         };
-        failure.report(context.json);
+        let _usual_code = failure.report(context.json);
         Ok(code)
     })
 }

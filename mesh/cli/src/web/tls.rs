@@ -90,7 +90,7 @@ impl Tls {
         let leaf =
             chain.first().ok_or_else(|| unusable(certificate, "it has no certificate"))?.clone();
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret))

@@ -134,7 +134,7 @@ impl Server {
 
 impl Link {
     fn accept(self: &Arc<Self>, mut client: TcpStream) {
-        if self.refusals.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1)).is_ok() {
+        if self.refusals.try_update(SeqCst, SeqCst, |it| it.checked_sub(1)).is_ok() {
             let _ = client.read(&mut [0; 4096]).and_then(|_| client.write_all(BUSY));
             return;
         }

@@ -230,7 +230,7 @@ impl<'a> PowerPlanner<'a> {
                 _ => Cause::Crowded(name_of(&row), others),
             };
             if let Some(active) = self.own_board_for(&row) {
-                let standby = Some(row.active).filter(|_| row.standby.is_some());
+                let standby = row.standby.is_some().then_some(row.active);
                 self.placer.put(Row { active, standby, fill: None, able: None, ..row });
             } else if let Some(node) = self.first_that(sleepers, |it| it.own_board_for(&row)) {
                 return Some((node, cause));

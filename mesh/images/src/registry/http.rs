@@ -317,7 +317,7 @@ mod tests {
         let to = |location: &str| format!("307 Temporary Redirect\r\nlocation: {location}");
         let (cdn, at_cdn) = serve(vec![to("/b"), "200 OK".to_owned()]);
         let (registry, at_registry) = serve(vec![to("/moved"), to(&format!("{cdn}/a"))]);
-        _ = rustls::crypto::ring::default_provider().install_default();
+        _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let client = Client::builder().redirect(Policy::none()).no_proxy().build().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let answer = runtime.block_on(follow(client.get(registry).bearer_auth("secret"))).unwrap();

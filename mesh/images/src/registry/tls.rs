@@ -24,8 +24,11 @@ use crate::ImageError;
 /// The settings of TLS for a registry whose certificates are in `folder`. An insecure registry may have any certificate.
 pub(super) fn config(folder: &Path, is_insecure: bool) -> Result<ClientConfig, ImageError> {
     // Other code in the program may already have installed a crypto provider. That provider works, too.
-    _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = ClientConfig::builder();
+    _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let provider = rustls::crypto::CryptoProvider::get_default().expect("one is installed");
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .expect("a provider has the ciphers of these versions");
     let files = files_in(folder)?;
     let with_extension = |end: &'static str| {
         files.iter().filter(move |file| file.extension().is_some_and(|it| it == end))

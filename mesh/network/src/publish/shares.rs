@@ -149,6 +149,7 @@ impl Sessions {
 /// so they do not count.
 fn next_to_evict(all: &[Session]) -> Option<usize> {
     let mut candidates: Vec<usize> = (0..all.len()).collect();
+    #[expect(clippy::needless_range_loop, reason = "it indexes the owner of each session")]
     for level in 0..2 {
         let key = |at: &usize| all[*at].owner.0[level];
         candidates.sort_unstable_by_key(key);

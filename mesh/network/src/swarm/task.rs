@@ -7,6 +7,8 @@
 //! A panic anywhere in libp2p or in here, including the tasks libp2p spawns for its connections,
 //! ends the swarm with [`SwarmEvent::Failed`], so that the driver can start another one.
 
+#![expect(unreachable_code, reason = "the derived behaviour wraps an event that cannot exist")]
+
 use std::any::Any;
 use std::collections::{HashSet, VecDeque};
 use std::future::Future;

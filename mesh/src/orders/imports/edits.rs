@@ -725,10 +725,15 @@ fn new_digest() -> String {
 }
 
 fn with_digest(mut archive: File) -> io::Result<(File, Part)> {
-    let mut hasher = Sha256::new();
+    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
     archive.rewind()?;
-    let bytes = io::copy(&mut archive, &mut hasher)?;
-    Ok((archive, Part::new(format!("sha256:{:x}", hasher.finalize()), bytes)))
+    while let length @ 1.. = io::Read::read(&mut archive, &mut buffer)? {
+        hasher.update(&buffer[..length]);
+    }
+
+    let digest = format!("sha256:{}", data_encoding::HEXLOWER.encode(&hasher.finalize()));
+    let bytes = archive.stream_position()?;
+    Ok((archive, Part::new(digest, bytes)))
 }
 
 pub(in crate::orders) fn containers(revision: Option<&Revision>) -> Containers {

@@ -137,7 +137,10 @@ impl History {
             })
             .await;
             let leader = won.ok_or(MeshError::Gone)?;
-            let act = || async { Some(leader.epoch()).filter(|_| !leader.time_left().is_zero()) };
+            let act = || async {
+                let epoch = leader.epoch();
+                (!leader.time_left().is_zero()).then_some(epoch)
+            };
             for _ in 0..24 {
                 if self.record("leader", Op::Get, act()).await.is_some() {
                     sleep(Duration::from_millis(250)).await;

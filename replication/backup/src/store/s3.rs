@@ -241,16 +241,10 @@ impl Store for S3 {
                 self.client.get(action.sign(SIGNED_FOR))
             })?;
             let page = parse_listing(&text).ok_or_else(not_s3)?;
-            let files = page.contents.into_iter().map(|it| {
-                (
-                    it.key,
-                    Some(it.size),
-                    it.last_modified
-                        .parse::<jiff::Timestamp>()
-                        .ok()
-                        .and_then(|it| it.try_into().ok()),
-                )
-            });
+            let files = page
+                .contents
+                .into_iter()
+                .map(|it| (it.key, it.size, it.last_modified.and_then(|it| it.try_into().ok())));
             let folders = page.common_prefixes.into_iter().map(|it| (it.prefix, None, None));
             for (key, bytes, modified) in files.chain(folders) {
                 // Servers differ in how they escape the prefix. Some list the folder itself.
@@ -359,16 +353,19 @@ fn parse_listing(text: &str) -> Option<ListObjectsV2Response> {
     let (_, content) = text.split_once("<ListBucketResult")?.1.split_once('>')?;
     ListObjectsV2::parse_response(&format!(r#"<ListBucketResult xmlns="{NAMESPACE}">{content}"#))
         .ok()
+        // An entry without a size would be taken for a folder.
+        .filter(|page| page.contents.iter().all(|it| it.size.is_some()))
 }
 
 fn client(endpoint: &Url) -> Result<Client, Box<dyn Error>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let tls =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+    let tls = ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::aws_lc_rs::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()?
+    .with_root_certificates(roots)
+    .with_no_client_auth();
     let builder = Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(Policy::none())

@@ -35,7 +35,7 @@ impl Board {
         on(&self.queue, move |worker| {
             let service = worker.site.service.clone();
             let next = NextVersion {
-                after_commits: Some(how).filter(|_| next.commits).or(next.after_commits),
+                after_commits: next.commits.then_some(how).or(next.after_commits),
                 ..next
             };
             (worker.replays_log, worker.continues_folder) = (epoch > 3, epoch > 3);

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    FileAttr, FileType, Generation, INodeNo, OpenAccMode, OpenFlags, Owner, ReplyAttr, ReplyEmpty,
-    ReplyEntry, Request, TimeOrNow,
+    FileAttr, FileType, Generation, INodeNo, Mode, OpenAccMode, OpenFlags, Owner, ReplyAttr,
+    ReplyEmpty, ReplyEntry, Request, TimeOrNow,
 };
 use rustix::fs::{Timespec, UTIME_NOW};
 use rustix::io::{Errno, Result};
@@ -25,8 +25,8 @@ pub(super) fn named(parent: INodeNo, name: &OsStr) -> Name {
     Name { parent: parent.0, text: name.as_bytes().into() }
 }
 
-pub(super) fn creator(request: &Request, owner: Owner, umask: u32) -> Caller {
-    Caller { uid: owner.uid, gid: owner.gid, pid: request.pid(), umask }
+pub(super) fn creator(request: &Request, owner: Owner, umask: Mode) -> Caller {
+    Caller { uid: owner.uid, gid: owner.gid, pid: request.pid(), umask: umask.bits().into() }
 }
 
 pub(super) fn caller(request: &Request) -> Caller {
@@ -99,6 +99,21 @@ pub(super) fn kind(kind: rustix::fs::FileType) -> FileType {
         Backing::CharacterDevice => FileType::CharDevice,
         Backing::BlockDevice => FileType::BlockDevice,
     }
+}
+
+/// The type and the permissions in one number, as in `st_mode`.
+pub(super) fn raw_mode(kind: FileType, permissions: Mode) -> u32 {
+    use rustix::fs::FileType as Backing;
+    let kind = match kind {
+        FileType::RegularFile => Backing::RegularFile,
+        FileType::Directory => Backing::Directory,
+        FileType::Symlink => Backing::Symlink,
+        FileType::NamedPipe => Backing::Fifo,
+        FileType::Socket => Backing::Socket,
+        FileType::CharDevice => Backing::CharacterDevice,
+        FileType::BlockDevice => Backing::BlockDevice,
+    };
+    kind.as_raw_mode() | u32::from(permissions.bits())
 }
 
 pub(super) fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {

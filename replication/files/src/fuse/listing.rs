@@ -9,7 +9,7 @@ use std::mem::MaybeUninit;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 
-use fuser::{FileAttr, Generation, INodeNo, InitFlags, ReplyDirectory, ReplyDirectoryPlus};
+use fuser::{Generation, INodeNo, InitFlags, ReplyDirectory, ReplyDirectoryPlus};
 use rustix::fs::{AtFlags, FileType, RawDir, SeekFrom};
 use rustix::io::{Errno, Result};
 
@@ -17,7 +17,7 @@ use super::convert::{CACHE_TTL, attributes, kind};
 use crate::mount::linux_version;
 use crate::nodes::Name;
 use crate::server::Server;
-use crate::tree::{SPARE_PREFIX, Status};
+use crate::tree::SPARE_PREFIX;
 
 /// A request for a part of a listing. The kernel lists one handle at a time, and changes no name in the folder meanwhile.
 pub(super) struct Listing<'a> {
@@ -54,14 +54,13 @@ impl Listing<'_> {
         self.for_each(|entry| {
             let name = Name { parent: self.folder, text: entry.name.into() };
             let found = self.server.with_tree(|tree| tree.lookup(name)).ok();
-            let attributes = match &found {
-                Some((id, status)) => attributes(*id, status),
-                None => entry.without_attributes(),
+            let (offset, name) = (entry.next_offset, OsStr::from_bytes(entry.name));
+            let is_full = match &found {
+                Some((id, status)) => {
+                    reply.add(offset, name, &CACHE_TTL, &attributes(*id, status), Generation(0))
+                }
+                None => reply.add_without_attr(INodeNo(entry.id), offset, kind(entry.kind), name),
             };
-
-            let (id, name) = (attributes.ino, OsStr::from_bytes(entry.name));
-            let is_full =
-                reply.add(id, entry.next_offset, name, &CACHE_TTL, &attributes, Generation(0));
             if !is_full {
                 return ControlFlow::Continue(());
             }
@@ -112,17 +111,6 @@ impl Listing<'_> {
             is_empty = false;
         }
         Ok(())
-    }
-}
-
-impl Entry<'_> {
-    /// For a name that cannot be looked up. The kernel must not take it for a node.
-    fn without_attributes(&self) -> FileAttr {
-        // The kernel never looks at the nodes of `.` and `..`. It refuses the root as the node of any other name, but it
-        // lists that name. With the id 0, `readdir` of the C library would skip it.
-        let is_dot = matches!(self.name, b"." | b"..");
-        let id = if is_dot { self.id } else { crate::nodes::ROOT };
-        attributes(id, &Status { mode: self.kind.as_raw_mode(), ..Status::default() })
     }
 }
 

@@ -147,7 +147,7 @@ impl Block {
         };
 
         self.has_failed = !self.decompress(header, packed);
-        self.places.extend(Some(next).filter(|_| !self.has_failed));
+        self.places.extend((!self.has_failed).then_some(next));
         Ok(!self.has_failed)
     }
 

@@ -57,7 +57,7 @@ fn run_and_capture(
             let now = service.writer.flush().unwrap();
             let touched = Touched::between(&service.log, last, now).unwrap();
             let has_log = left == 0 || service.rng.below(6) > 0;
-            let touched = Some(&touched).filter(|_| has_log);
+            let touched = has_log.then_some(&touched);
             let scanned = match left {
                 0 => folder.scan_logged(&root, touched, true, chunks),
                 _ => {

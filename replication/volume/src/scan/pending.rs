@@ -143,11 +143,11 @@ impl Value for Pending {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self> {
-        let range = |bytes| <(u64, u64)>::decode(bytes).map(|(start, end)| start..end);
-        let ranges = bytes.chunks_exact(size_of::<Range<u64>>());
+        let range = |bytes: &[u8; _]| <(u64, u64)>::decode(bytes).map(|(start, end)| start..end);
+        let (ranges, remainder) = bytes.as_chunks::<{ size_of::<Range<u64>>() }>();
         Ok(Self {
-            needs_proof: ranges.remainder() != [0],
-            ranges: ranges.map(range).collect::<Result<_>>()?,
+            needs_proof: remainder != [0],
+            ranges: ranges.iter().map(range).collect::<Result<_>>()?,
         })
     }
 }

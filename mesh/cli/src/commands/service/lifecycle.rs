@@ -126,7 +126,7 @@ async fn each(
         if let Err(failure) = work(target).await
             && let Some(earlier) = last.replace(failure)
         {
-            earlier.report(context.json);
+            let _earlier_code = earlier.report(context.json);
         }
     }
     last.map_or(Ok(()), Err)

@@ -105,12 +105,13 @@ async fn client(url: &Url) -> Result<reqwest::Client, DeliveryError> {
         let found = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
         roots.add_parsable_certificates(found.unwrap_or_default());
     }
-    let tls =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unreachable(&error, url))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+    let tls = ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::aws_lc_rs::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()
+    .map_err(|error| unreachable(&error, url))?
+    .with_root_certificates(roots)
+    .with_no_client_auth();
     // A redirect would bring the token to another host.
     let builder = reqwest::Client::builder()
         .tls_backend_preconfigured(tls)

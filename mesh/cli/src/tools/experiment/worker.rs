@@ -188,12 +188,13 @@ impl Sender {
         let setup_error =
             |error: &dyn Error| Failure::failed(format!("cannot make a client: {error}"));
         // reqwest needs a TLS configuration even for plain HTTP.
-        let tls =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .map_err(|error| setup_error(&error))?
-                .with_root_certificates(RootCertStore::empty())
-                .with_no_client_auth();
+        let tls = ClientConfig::builder_with_provider(Arc::new(
+            rustls::crypto::aws_lc_rs::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| setup_error(&error))?
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
         // A redirect or a proxy would bring the load to another host.
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)

@@ -3,6 +3,8 @@
 //! Each address gets a swarm and a key of its own. So a board never has two connections of one client, and another board at one
 //! of the addresses does not end the other dials.
 
+#![expect(unreachable_code, reason = "the derived behaviour wraps an event that cannot exist")]
+
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 use std::time::Duration;

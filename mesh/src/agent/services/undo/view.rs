@@ -193,7 +193,7 @@ fn views_of(mut copies: Vec<(UndoState, &String)>) -> Vec<UndoStateView> {
 /// The log of a board without a role has ended, although that board cannot tell.
 fn periods_of(periods: &[Period], board: &str, has_role: bool) -> Vec<PeriodView> {
     let view = |it: &Period| {
-        let to = Some(it.to).filter(|_| !(it.is_open && has_role));
+        let to = (!(it.is_open && has_role)).then_some(it.to);
         let changes = it.chains.iter().map(|&(from, to, bytes)| ChangeView { from, to, bytes });
         PeriodView { from: it.from, to, board: board.to_owned(), changes: changes.collect() }
     };

@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    BsdFileFlags, FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
-    WriteFlags,
+    FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    SecurityContext, SetAttr, TimeOrNow, WriteFlags, XattrFlags,
 };
 use hedgerow_replication::log::Stamp;
 use hedgerow_volume::state::{Kind, Link, Number, ROOT, View as _};
@@ -110,26 +110,17 @@ impl Filesystem for Requests {
         &self,
         _: &Request,
         id: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _drops_privileges: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, mtime, .. } = changes;
         self.status(id, reply, |files| {
             size.map_or(Ok(()), |size| files.resize(id.0, size))?;
             let old = files.node(id.0)?.stamp;
             let stamp = Stamp {
-                mode: mode.map_or(old.mode, |it| it & 0o7777),
+                mode: mode.map_or(old.mode, |it| it.bits().into()),
                 uid: uid.unwrap_or(old.uid),
                 gid: gid.unwrap_or(old.gid),
                 mtime_ns: match mtime {
@@ -154,17 +145,23 @@ impl Filesystem for Requests {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: fuser::FileType,
+        mode: Mode,
+        umask: Mode,
         _device: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (at, stamp) = (at(parent, name), stamp(mode & !umask, owner));
-        self.entry(reply, |files| match FileType::from_raw_mode(mode) {
-            FileType::RegularFile => files.create(&at, Kind::File, stamp),
-            special => files.create_special(&at, special, stamp),
-        });
+        let special = match kind {
+            fuser::FileType::NamedPipe => FileType::Fifo,
+            fuser::FileType::Socket => FileType::Socket,
+            fuser::FileType::CharDevice => FileType::CharacterDevice,
+            fuser::FileType::BlockDevice => FileType::BlockDevice,
+            _ => return self.entry(reply, |files| files.create(&at, Kind::File, stamp)),
+        };
+        self.entry(reply, |files| files.create_special(&at, special, stamp));
     }
 
     fn mkdir(
@@ -172,9 +169,10 @@ impl Filesystem for Requests {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let stamp = stamp(mode & !umask, owner);
@@ -188,10 +186,17 @@ impl Filesystem for Requests {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let kind = Kind::Symlink(target.as_os_str().as_bytes().to_vec());
-        self.entry(reply, |files| files.create(&at(parent, name), kind, stamp(0o777, owner)));
+        self.entry(reply, |files| {
+            files.create(
+                &at(parent, name),
+                kind,
+                stamp(Mode::S_IRWXU | Mode::S_IRWXG | Mode::S_IRWXO, owner),
+            )
+        });
     }
 
     fn link(&self, _: &Request, id: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -267,11 +272,11 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let end = offset.saturating_add(length);
-        self.done(reply, |files| match mode.cast_unsigned() {
+        self.done(reply, |files| match mode.bits().cast_unsigned() {
             0 if end > files.node(id.0)?.size => files.resize(id.0, end),
             mode if mode & !FallocateFlags::KEEP_SIZE.bits() == 0 => Ok(()),
             _ => Err(Errno::NOTSUP.into()),
@@ -353,8 +358,9 @@ impl Filesystem for Requests {
         id: INodeNo,
         name: &OsStr,
         value: &[u8],
-        _flags: i32,
+        _: XattrFlags,
         _position: u32,
+        _drops_setgid: bool,
         reply: ReplyEmpty,
     ) {
         self.done(reply, |files| files.set_xattr(id.0, name.as_bytes(), Some(value)));
@@ -438,8 +444,8 @@ fn at(parent: INodeNo, name: &OsStr) -> Link {
     Link::new(parent.0, name.as_bytes())
 }
 
-fn stamp(mode: u32, Owner { uid, gid }: Owner) -> Stamp {
-    Stamp { mode: mode & 0o7777, uid, gid, mtime_ns: 0 }
+fn stamp(mode: Mode, Owner { uid, gid, .. }: Owner) -> Stamp {
+    Stamp { mode: mode.bits().into(), uid, gid, mtime_ns: 0 }
 }
 
 impl From<Refusal> for fuser::Errno {

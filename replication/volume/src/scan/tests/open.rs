@@ -19,7 +19,8 @@ fn open_scans_and_a_closed_one_find_the_folder_and_keep_numbers() {
         for _ in 0..12 {
             for left in (0..=random.below(4)).rev() {
                 busy.lock().work(random.pick(&[0, 3, 25]));
-                let touched = Some(busy.lock().touched()).filter(|_| random.below(5) > 0);
+                let touched = busy.lock().touched();
+                let touched = (random.below(5) > 0).then_some(touched);
                 busy.lock().rate = if left > 0 { random.pick(&[5, 30, 80]) } else { 0 };
                 busy.lock().work(left * random.below(5));
                 advance(&mut index, &busy, touched.as_ref(), left > 0);

@@ -168,7 +168,7 @@ impl Assignment {
     /// Whether the copies have worked until shortly before the fault.
     fn has_recent_copy(&self, spec: &ServiceSpec) -> bool {
         let GivingWay { wrote_at, followed_at, .. } = self.giving_way;
-        let base = Some(self.appointed).filter(|_| !self.data.resumed);
+        let base = (!self.data.resumed).then_some(self.appointed);
         let allowed = UNCOPIED_MAX + Duration::from_millis(spec.replicate.every_ms.into());
         let copied = self.job.copied.max(base).max(followed_at);
         !self.has_data(spec) || copied.is_some_and(|at| wrote_at.since(at) <= allowed)

@@ -42,8 +42,8 @@ impl Permanent {
 
 /// Returns the outside port that leads to all of `ports`. Blocks.
 pub(super) fn forward(ip: IpAddr, ports: &[Port], permanent: &Permanent) -> Result<u16, UpnpError> {
-    let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_TIMEOUT));
-    let search = SearchOptions { bind_addr, timeout, ..SearchOptions::default() };
+    let mut search = SearchOptions::default();
+    (search.bind_addr, search.timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_TIMEOUT));
     let router = igd_next::search_gateway(search).map_err(|error| {
         tracing::debug!(%error, "no router answers UPnP");
         UpnpError::NoRouter
