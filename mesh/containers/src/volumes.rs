@@ -82,8 +82,8 @@ impl Volumes {
         for template in plan.containers.iter().flat_map(|planned| templates(planned, name)) {
             copy(&template, &new)?;
             if new.list()?.next().is_some() {
-                // The file system that records a write log ignores `syncfs`. So the disk is also synced through the
-                // folder above that mount.
+                // On an old kernel, `syncfs` does not reach the file server. So the disk is also synced through the
+                // folder above its mount.
                 for disk in [&new, &Folder::open(self.path.join(".."))?] {
                     rustix::fs::syncfs(disk.open_itself()?)?;
                 }

@@ -18,6 +18,7 @@ use std::{fs, io};
 
 use rustix::process::{Pid, setsid};
 
+use super::file_server::{report_sync_calls, socket_for_sync};
 use super::init::SELF;
 use super::instance::{Extras, Files, Instance, InstanceError};
 use super::owner::Owner;
@@ -75,7 +76,9 @@ fn enter(dir: &Path, shim: &str) -> Result<(), Box<dyn Error>> {
     // group must not reach it, and it stays outside of the cgroup, which may be frozen.
     let _ = setsid();
     let init = init_of(Pid::from_raw(shim.parse()?).ok_or("no shim")?)?;
-    let group = fs::read_to_string(Files::find(dir)?.cgroup()).ok().map(PathBuf::from);
+    let files = Files::find(dir)?;
+    report_sync_calls(socket_for_sync(&Extras::load(&files)?).as_deref());
+    let group = fs::read_to_string(files.cgroup()).ok().map(PathBuf::from);
     let group = group.filter(|it| it.exists()).map(cgroup::with_processes);
     let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/pid"));
     if namespace(&init.to_string())? == namespace("self")? {

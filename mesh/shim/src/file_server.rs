@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use hedgerow_files::wire::Control;
 use rustix::io::retry_on_intr;
 use rustix::process::{WaitOptions, waitpid};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,18 @@ pub struct WriteLog {
     pub waits: bool,
     /// How old a change may be before the log has it, milliseconds.
     pub every_ms: u32,
+}
+
+/// The socket of the file server that waits for `sync` and `syncfs` of this service.
+pub(crate) fn socket_for_sync(extras: &Extras) -> Option<PathBuf> {
+    extras.log.as_ref().filter(|_| extras.reports_sync).map(|log| log.folder.join(SOCKET))
+}
+
+/// Call this in a process that becomes a part of the service. On an old kernel, it does nothing.
+pub(crate) fn report_sync_calls(socket: Option<&Path>) {
+    if let Some(socket) = socket {
+        let _ = Control::connect(socket).and_then(|server| server.report_sync_calls());
+    }
 }
 
 /// A file server that has mounted the state folder.

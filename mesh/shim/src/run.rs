@@ -10,6 +10,7 @@ use std::fs;
 use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, getpid, kill_process, kill_process_group, pidfd_open,
@@ -18,6 +19,7 @@ use rustix::process::{
 
 use super::cgroup::{Cgroup, unique_name};
 use super::contain;
+use super::file_server::report_sync_calls;
 use super::fork::fork;
 use super::frames::{Frames, frame};
 use super::init::{GATE_BYTES_MAX, Gate, Release, Report, init_main};
@@ -90,6 +92,7 @@ impl Run {
         view: Option<View>,
         other_user: bool,
         pauses: bool,
+        sync_socket: Option<&Path>,
     ) -> Result<Self, SpawnError> {
         // The cgroup comes before the user namespace: afterwards the host's files may be out of reach.
         let name = unique_name(&format!("{}-{}", instance.service, instance.ordinal));
@@ -97,8 +100,8 @@ impl Run {
         let pids = instance.limits.pids.map(|pids| pids.saturating_add(pauses.into()));
         let cgroup = Cgroup::create(&name, Limits { pids, ..instance.limits }).ok();
         let to_remove = cgroup.as_ref().map(|cgroup| Cgroup::left_at(cgroup.path().to_owned()));
-        let run =
-            Self::spawn_in(instance, (&name, cgroup), view, other_user).inspect_err(|_| {
+        let run = Self::spawn_in(instance, (&name, cgroup), view, other_user, sync_socket)
+            .inspect_err(|_| {
                 to_remove.iter().for_each(Cgroup::remove);
             })?;
         if let Some(cgroup) = run.group() {
@@ -113,6 +116,7 @@ impl Run {
         (name, cgroup): (&str, Option<Cgroup>),
         view: Option<View>,
         other_user: bool,
+        sync_socket: Option<&Path>,
     ) -> Result<Self, SpawnError> {
         let mut containment =
             contain::enter(instance.isolate_pids, other_user).map_err(SpawnError::UserNamespace)?;
@@ -120,8 +124,11 @@ impl Run {
         let (out, their_out) = io::pipe().map_err(SpawnError::Init)?;
         let (err, their_err) = io::pipe().map_err(SpawnError::Init)?;
         let stdio = [theirs.as_fd(), their_out.as_fd(), their_err.as_fd()].map(Some);
-        let init = fork(stdio, || init_main(containment.pid_namespace, false))
-            .map_err(SpawnError::Init)?;
+        let main = || {
+            report_sync_calls(sync_socket);
+            init_main(containment.pid_namespace, false)
+        };
+        let init = fork(stdio, main).map_err(SpawnError::Init)?;
         let nonblocking = rustix::io::ioctl_fionbio(&out, true)
             .and_then(|()| rustix::io::ioctl_fionbio(&err, true))
             .and_then(|()| rustix::io::ioctl_fionbio(&gate, true));

@@ -12,6 +12,7 @@ use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::path::PathBuf;
 
 use hedgerow_sys::clock::{self, Timer};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -51,6 +52,7 @@ struct Shim {
     disk: Disk,
     /// None without the write log, and when the server has ended.
     file_server: Option<FileServer>,
+    sync_socket: Option<PathBuf>,
     run: Option<Run>,
     phase: Phase,
     start_caller: Option<(PeerId, u64)>,

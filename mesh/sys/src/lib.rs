@@ -31,6 +31,9 @@ pub mod os;
 pub mod places;
 #[doc(hidden)]
 pub mod probe;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod sync_calls;
 #[cfg(feature = "tasks")]
 #[doc(hidden)]
 pub mod tasks;

@@ -7,19 +7,21 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hedgerow_sys::sync_calls::Listener;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Result, retry_on_intr};
 use rustix::net::Shutdown;
 
 use crate::direct::{self, Key};
 use crate::server::Server;
+use crate::sync_calls;
 use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
 
 /// Serves a new connection, or closes it if there are too many.
-pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
+pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd, mount: u32) {
     let before = server.connections.fetch_add(1, Ordering::SeqCst);
     let mut connection =
-        Connection { server: server.clone(), socket: Arc::new(socket), held_until: None };
+        Connection { server: server.clone(), socket: Arc::new(socket), mount, held_until: None };
 
     if before < CONNECTIONS_MAX {
         // If the thread cannot start, the connection is dropped.
@@ -32,6 +34,8 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
 struct Connection {
     server: Arc<Server>,
     socket: Arc<OwnedFd>,
+    /// The number of the FUSE connection.
+    mount: u32,
     /// Set while this connection pauses all changes (a hold). At this deadline, the connection is closed.
     held_until: Option<Instant>,
 }
@@ -91,6 +95,11 @@ impl Connection {
                 fd.into_iter().for_each(|socket| self.connect_link(link, socket, key));
             }
             Request::Received(end) => self.server.syncs.on_received(end),
+            Request::SyncCalls => {
+                let spawn = |it| sync_calls::spawn(self.server.clone(), Listener(it), self.mount);
+                fd.into_iter().for_each(spawn);
+                return Ok(());
+            }
             Request::NextChange(inode, ctime_ns, from) => {
                 // The change that has set this time may still be in progress.
                 self.server.with_tree(|_| ());

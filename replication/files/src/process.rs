@@ -123,7 +123,7 @@ impl Running {
             }
             if connection {
                 match rustix::net::accept_with(&self.listener.fd, SocketFlags::CLOEXEC) {
-                    Ok(fd) => control::spawn(&self.server, fd),
+                    Ok(fd) => control::spawn(&self.server, fd, self.mounted.connection),
                     // The service may have used up the descriptors.
                     Err(_) => thread::sleep(ACCEPT_PAUSE),
                 }

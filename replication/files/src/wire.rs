@@ -15,6 +15,7 @@ use std::time::Duration;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::sync_calls::Listener;
 use rustix::io::retry_on_intr;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
@@ -77,6 +78,9 @@ pub enum Request {
     /// The standby of the direct link has got the log up to here through the agent. Has no reply.
     #[doc(hidden)]
     Received(Position),
+    /// Hands over a [listener](hedgerow_sys::sync_calls::Listener), which comes with this packet.
+    #[doc(hidden)]
+    SyncCalls,
 }
 
 /// The newest receipt on a direct link. It is in the packet of a [`Progress`], and covers the fsyncs that the link has answered.
@@ -257,6 +261,14 @@ impl Control {
     pub fn is_edited(&self, inode: u64, mtime_ns: i64, ctime_ns: i64) -> bool {
         let reply = self.exchange(Request::IsEdited(inode, mtime_ns, ctime_ns));
         reply.ok().is_none_or(|(packet, _)| packet == b"true")
+    }
+
+    /// From now on, `sync` and `syncfs` of this thread and its children wait like an fsync.
+    #[doc(hidden)]
+    pub fn report_sync_calls(&self) -> io::Result<()> {
+        // The filter cannot be removed again, so the server must first show that it serves this connection.
+        self.ask(Request::Backing)?;
+        send_with(&self.0, Request::SyncCalls, Listener::install()?.0.as_fd())
     }
 
     fn accepts(&self, request: Request) -> io::Result<bool> {

@@ -1,7 +1,7 @@
 //! Syncs the changes for which the service calls no fsync.
 //!
-//! The kernel does not pass `sync` and `syncfs` on to a plain FUSE mount, so the server cannot know which changes the
-//! service takes for durable. It syncs them after a short delay, where the kernel would wait half a minute.
+//! Many programs never sync, and not each `sync` [reaches the server](crate::sync_calls). So it syncs after a short delay,
+//! where the kernel would wait half a minute.
 //!
 //! The content of an open file waits for its last close. A sync for each write of a database or a log would wear out an
 //! SD card. Only bulk data is written while it arrives, because the next state syncs it in any case.

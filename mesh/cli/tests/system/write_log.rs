@@ -2,6 +2,7 @@
 //! board.
 
 mod pause;
+mod sync_calls;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};

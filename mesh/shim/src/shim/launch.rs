@@ -155,6 +155,7 @@ impl Shim {
             commits,
             disk,
             file_server,
+            sync_socket: crate::file_server::socket_for_sync(&extras),
             run: None,
             phase: Phase::Waiting,
             start_caller: None,

@@ -82,7 +82,8 @@ impl Shim {
             .data
             .as_ref()
             .map(|data| View::of(data, &self.instance.folder, &self.files, &argv));
-        match Run::spawn(&self.instance, &self.files, view, self.owner.is_some(), self.pauses) {
+        let (other_user, sync_socket) = (self.owner.is_some(), self.sync_socket.as_deref());
+        match Run::spawn(&self.instance, &self.files, view, other_user, self.pauses, sync_socket) {
             Ok(run) => self.run = Some(run),
             Err(error) => {
                 let what = error.to_string();

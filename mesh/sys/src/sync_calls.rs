@@ -1,0 +1,134 @@
+//! Lets one process delay the `sync` and `syncfs` calls of others, with a seccomp filter that reports them.
+
+use std::io;
+use std::mem::offset_of;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+
+use libc::{seccomp_data, seccomp_notif, seccomp_notif_resp, sock_filter, sock_fprog};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
+
+/// A call that waits for [`Listener::answer`].
+#[derive(Debug)]
+pub struct Call {
+    id: u64,
+    /// The calling thread, in the PID namespace of the listener.
+    pub thread: u32,
+    /// The argument of `syncfs`. None for `sync`.
+    pub descriptor: Option<RawFd>,
+}
+
+/// Receives the calls of one process and its descendants. When it is closed, their calls fail.
+#[derive(Debug)]
+pub struct Listener(pub OwnedFd);
+
+impl Listener {
+    /// Filters the calling thread and its later children, for good. Needs root and Linux 5.19, from which on only a fatal
+    /// signal ends the wait.
+    #[expect(unsafe_code, reason = "rustix has no `seccomp`")]
+    pub fn install() -> io::Result<Self> {
+        let mut filter = filter();
+        let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+        // Without `SPEC_ALLOW`, a filter may turn on mitigations that slow the service down.
+        let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
+            | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
+            | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
+
+        // SAFETY: the program outlives the call, and a successful call returns a new descriptor.
+        unsafe {
+            let mode = libc::SECCOMP_SET_MODE_FILTER;
+            match libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) {
+                ..0 => Err(io::Error::last_os_error()),
+                descriptor => Ok(Self(OwnedFd::from_raw_fd(descriptor as RawFd))),
+            }
+        }
+    }
+
+    /// Waits for a call. None: all filtered processes have ended.
+    #[expect(unsafe_code, reason = "rustix has no ioctls of seccomp")]
+    pub fn next_call(&self) -> Option<Call> {
+        loop {
+            let mut source = [PollFd::from_borrowed_fd(self.0.as_fd(), PollFlags::IN)];
+            retry_on_intr(|| poll(&mut source, None)).ok()?;
+            if !source[0].revents().contains(PollFlags::IN) {
+                return None;
+            }
+
+            // SAFETY: the struct has only integers, and it is the one that this ioctl fills.
+            let (result, seccomp_notif { id, pid, data, .. }) = unsafe {
+                let mut call: seccomp_notif = std::mem::zeroed();
+                let request = libc::SECCOMP_IOCTL_NOTIF_RECV;
+                (libc::ioctl(self.0.as_raw_fd(), request, &raw mut call), call)
+            };
+            if result == 0 {
+                let number = data.nr.cast_unsigned();
+                let is_syncfs = CALLS.iter().any(|it| (it.0, it.2) == (data.arch, number));
+                let descriptor = is_syncfs.then_some(data.args[0] as RawFd);
+                return Some(Call { id, thread: pid, descriptor });
+            }
+
+            // `ENOENT`: a signal has interrupted the caller since the poll.
+            let error = io::Error::last_os_error().raw_os_error();
+            if !matches!(error, Some(libc::ENOENT | libc::EINTR)) {
+                return None;
+            }
+        }
+    }
+
+    /// Lets the kernel carry out the call, or lets it fail.
+    #[expect(unsafe_code, reason = "rustix has no ioctls of seccomp")]
+    pub fn answer(&self, call: Call, result: rustix::io::Result<()>) {
+        let (error, flags) = match result {
+            Ok(()) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
+            Err(error) => (-error.raw_os_error(), 0),
+        };
+        let answer = seccomp_notif_resp { id: call.id, val: 0, error, flags };
+        // SAFETY: this is the struct that the ioctl reads. It fails only if the caller was killed.
+        unsafe {
+            libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const answer)
+        };
+    }
+}
+
+/// Reports the [`CALLS`], and allows all others. It reads no arguments, so the kernel caches its verdicts.
+fn filter() -> Vec<sock_filter> {
+    let step = |code: u32, k: u32, jf: u8| sock_filter { code: code as u16, jt: 0, jf, k };
+    let load = |offset: usize| step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset as u32, 0);
+    let skip_unless =
+        |value, count| step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, count);
+    let verdict = |action| step(libc::BPF_RET | libc::BPF_K, action, 0);
+
+    let rule = |(architecture, sync, syncfs)| {
+        [
+            load(offset_of!(seccomp_data, arch)),
+            skip_unless(architecture, 5),
+            load(offset_of!(seccomp_data, nr)),
+            skip_unless(sync, 1),
+            verdict(libc::SECCOMP_RET_USER_NOTIF),
+            skip_unless(syncfs, 1),
+            verdict(libc::SECCOMP_RET_USER_NOTIF),
+        ]
+    };
+    CALLS.into_iter().flat_map(rule).chain([verdict(libc::SECCOMP_RET_ALLOW)]).collect()
+}
+
+/// The `AUDIT_ARCH` value and the numbers of `sync` and `syncfs` for x86-64, x86, AArch64, Arm and RISC-V. An image may have
+/// another architecture than this program.
+const CALLS: [(u32, u32, u32); 5] = [
+    (0xc000_003e, 162, 306),
+    (0x4000_0003, 36, 344),
+    (0xc000_00b7, 81, 267),
+    (0x4000_0028, 36, 373),
+    (0xc000_00f3, 81, 267),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_has_the_numbers_of_this_architecture() {
+        let own = (libc::SYS_sync as u32, libc::SYS_syncfs as u32);
+        assert!(CALLS.iter().any(|it| (it.1, it.2) == own));
+    }
+}
