@@ -300,7 +300,7 @@ fn board() {
     let (mut chunks, mut last) = (MemChunks::default(), None::<SealedManifest>);
     let [active, standby] = snapshots_in(open(base).unwrap().folder());
     let newest = active.states().unwrap().last().map_or(0, |state| state.seq);
-    for seq in newest + 1.. {
+    for seq in newest + 1..u64::MAX {
         if seq % 11 == 0 {
             Image::remove(&base.join("image"), &base.join("disk")).unwrap();
             last = None;

@@ -48,7 +48,7 @@ fn host(number: usize) -> String {
 /// Calls `ask` once for each of the `CLIENTS`, and counts the answers of each instance.
 fn spread(ask: impl FnMut(usize) -> u8) -> [usize; 3] {
     let answers: Vec<u8> = (0..CLIENTS).map(ask).collect();
-    [b'0', b'1', b'2'].map(|it| answers.iter().filter(|answer| **answer == it).count())
+    b"012".map(|it| answers.iter().filter(|answer| **answer == it).count())
 }
 
 fn connections(board: usize) -> [usize; 3] {

@@ -351,7 +351,10 @@ fn named_region(answer: &Response) -> Option<&str> {
 /// The parser demands Amazon's XML namespace. Google has another one, and some servers have none.
 fn parse_listing(text: &str) -> Option<ListObjectsV2Response> {
     let (_, content) = text.split_once("<ListBucketResult")?.1.split_once('>')?;
-    ListObjectsV2::parse_response(&format!(r#"<ListBucketResult xmlns="{NAMESPACE}">{content}"#))
+    let listing = format!(r#"<ListBucketResult xmlns="{NAMESPACE}">{content}"#);
+    ListObjectsV2::parse_response(&listing)
+        // Times in another format are left out.
+        .or_else(|_| ListObjectsV2::parse_response(&listing.replace("LastModified>", "Skipped>")))
         .ok()
         // An entry without a size would be taken for a folder.
         .filter(|page| page.contents.iter().all(|it| it.size.is_some()))
@@ -465,6 +468,17 @@ mod tests {
             let bucket = S3::new(address, &variable).unwrap().in_region("eu-central-1").unwrap();
             assert_eq!((bucket.base_url().as_str(), bucket.region()), (moved, "eu-central-1"));
         }
+    }
+
+    #[test]
+    fn a_listing_needs_sizes_but_no_valid_times() {
+        let parse = |facts: &str| {
+            let entry = format!("<Contents><Key>a</Key>{facts}</Contents>");
+            parse_listing(&format!("<ListBucketResult>{entry}</ListBucketResult>"))
+        };
+        let page = parse("<LastModified>Friday</LastModified><Size>3</Size>").unwrap();
+        assert_eq!((page.contents[0].size, page.contents[0].last_modified), (Some(3), None));
+        assert!(parse("").is_none());
     }
 
     #[test]
