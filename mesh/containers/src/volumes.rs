@@ -15,6 +15,7 @@ use super::error::SetupError;
 use super::plan::{Plan, Planned};
 use super::stopped;
 
+const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
 /// The temporary name of a volume during its initialization. No volume name begins with a dot.
 const NEW: &str = ".hedgerow-new";
 /// With the name of a container: an empty file, which says that this container has started on empty volumes.
@@ -82,11 +83,10 @@ impl Volumes {
         for template in plan.containers.iter().flat_map(|planned| templates(planned, name)) {
             copy(&template, &new)?;
             if new.list()?.next().is_some() {
-                // On an old kernel, `syncfs` does not reach the file server. So the disk is also synced through the
-                // folder above its mount.
-                for disk in [&new, &Folder::open(self.path.join(".."))?] {
-                    rustix::fs::syncfs(disk.open_itself()?)?;
-                }
+                // A sync of the file server's mount would wait for a standby. Its disk is that of the folder above.
+                let is_served = rustix::fs::fstatfs(&new)?.f_type as u32 == FUSE_SUPER_MAGIC;
+                let disk = if is_served { &Folder::open(self.path.join(".."))? } else { &new };
+                rustix::fs::syncfs(disk.open_itself()?)?;
                 break;
             }
         }

@@ -77,7 +77,8 @@ fn enter(dir: &Path, shim: &str) -> Result<(), Box<dyn Error>> {
     let _ = setsid();
     let init = init_of(Pid::from_raw(shim.parse()?).ok_or("no shim")?)?;
     let files = Files::find(dir)?;
-    report_sync_calls(socket_for_sync(&Extras::load(&files)?).as_deref());
+    // If this board refuses the filter, the log of the service says so.
+    let _ = report_sync_calls(socket_for_sync(&Extras::load(&files)?).as_deref());
     let group = fs::read_to_string(files.cgroup()).ok().map(PathBuf::from);
     let group = group.filter(|it| it.exists()).map(cgroup::with_processes);
     let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/pid"));

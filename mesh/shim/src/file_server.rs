@@ -52,11 +52,9 @@ pub(crate) fn socket_for_sync(extras: &Extras) -> Option<PathBuf> {
     extras.log.as_ref().filter(|_| extras.reports_sync).map(|log| log.folder.join(SOCKET))
 }
 
-/// Call this in a process that becomes a part of the service. On an old kernel, it does nothing.
-pub(crate) fn report_sync_calls(socket: Option<&Path>) {
-    if let Some(socket) = socket {
-        let _ = Control::connect(socket).and_then(|server| server.report_sync_calls());
-    }
+/// Call this in a process that becomes a part of the service.
+pub(crate) fn report_sync_calls(socket: Option<&Path>) -> io::Result<()> {
+    socket.map_or(Ok(()), |socket| Control::connect(socket)?.report_sync_calls())
 }
 
 /// A file server that has mounted the state folder.

@@ -9,7 +9,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::retry_on_intr;
 
 /// A call that waits for [`Listener::answer`].
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Call {
     id: u64,
     /// The calling thread, in the PID namespace of the listener.
@@ -24,7 +24,7 @@ pub struct Listener(pub OwnedFd);
 
 impl Listener {
     /// Filters the calling thread and its later children, for good. Needs root and Linux 5.19, from which on only a fatal
-    /// signal ends the wait.
+    /// signal ends the wait of a call that the listener has received.
     #[expect(unsafe_code, reason = "rustix has no `seccomp`")]
     pub fn install() -> io::Result<Self> {
         let mut filter = filter();

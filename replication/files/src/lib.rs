@@ -10,7 +10,7 @@
 //! | main | accepts connections, and ends the process |
 //! | workers | take the kernel's requests (`fuse`), change the `tree`, and do the `syncs` |
 //! | one for each connection | `control`; the follower's thread completes the acknowledged fsyncs |
-//! | one for the service, and one for each `exec` | delays their `sync` and `syncfs` (`sync_calls`) |
+//! | one for the service, and one for each `exec` | receives their `sync` and `syncfs` (`sync_calls`) |
 //! | ticker | notifies the follower of changes that no fsync has flushed (`journal`) |
 //! | pages | makes the kernel write back the dirty `pages` of memory mappings, and drop those of uploads |
 //! | closes | learns of closed files when the kernel opens them alone (`kernel_opens`) |

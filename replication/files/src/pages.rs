@@ -4,7 +4,7 @@
 //! such a mapping. While such a file exists, the flusher thread calls `syncfs` on the mount, which starts the
 //! writeback. To wait for the pages, the thread opens and closes each of these files through the mount. On older
 //! kernels, the close blocks while an fsync or a write of the file waits for the agent. So the thread skips such a file,
-//! and each wait for this thread has a timeout.
+//! and the agent waits for this thread with a timeout.
 //!
 //! This thread may use the mount, so it also drops appended pages from the [cache] of the mount.
 
@@ -52,11 +52,15 @@ impl Pages {
 
     /// Returns when the pages that are dirty now are written back, or after [`FLUSH_WAIT`].
     pub(crate) fn flush(&self) {
+        self.flush_within(FLUSH_WAIT);
+    }
+
+    pub(crate) fn flush_within(&self, timeout: Duration) {
         let mut rounds = lock(&self.rounds);
         rounds.requested += 1;
         let round = rounds.requested;
         self.changed.notify_all();
-        drop(self.changed.wait_timeout_while(rounds, FLUSH_WAIT, |rounds| rounds.done < round));
+        drop(self.changed.wait_timeout_while(rounds, timeout, |rounds| rounds.done < round));
     }
 
     /// Whether the flusher thread has this `pid`, and opens a file to wait for its pages.

@@ -12,9 +12,9 @@ use crate::harness::program::file;
 
 /// Writes and syncs when the test asks for it. A plain `sync` would wait for the stalled cards of other tests.
 const SCRIPT: &str = r#"
-until [ -e "$0/go" ]; do sleep 0.1; done; rm "$0/go"
-sync -f /proc && touch "$0/other-mount"
-echo kept > state/note; sync -f state && touch "$0/service"
+when() { until [ -e "$0/$1" ]; do sleep 0.1; done; }
+(when later; sync -f /proc && touch "$0/other-mount") &
+when go; echo kept > state/note; sync -f state && touch "$0/service"
 exec sleep 600
 "#;
 
@@ -22,7 +22,7 @@ exec sleep 600
 fn a_sync_of_the_service_or_of_exec_waits_for_the_standby() {
     let Some(mut cluster) = Cluster::new() else { return };
     let version = rustix::system::uname().release().to_string_lossy().into_owned();
-    if version.split('.').map_while(|it| it.parse().ok()).lt([5_u32, 19]) {
+    if version.split('.').map_while(|it| it.parse::<u32>().ok()).lt([5, 19]) {
         return skip("needs Linux 5.19");
     }
 
@@ -42,9 +42,10 @@ fn a_sync_of_the_service_or_of_exec_waits_for_the_standby() {
     fs::write(reports.join("go"), "").unwrap();
     let line = format!("(sync -f state && touch {}/exec) >/dev/null 2>&1 &", reports.display());
     cluster.boards[0].text(&["exec", "syncs", "--", "sh", "-c", &line]);
-    until("a sync of another mount returns", || has("other-mount"));
     cluster.until_fsync("syncs", "waiting");
     sleep(Duration::from_secs(1));
+    fs::write(reports.join("later"), "").unwrap();
+    until("a sync of another mount returns", || has("other-mount"));
     assert!(!has("service") && !has("exec"));
 
     cluster.up(standby);
