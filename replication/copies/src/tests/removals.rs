@@ -155,6 +155,8 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("mesh/src/runtime/clone.rs", 1, "a marker"),
     ("mesh/src/runtime/containers/blobs/fetch.rs", 1, "a part of a download"),
     ("mesh/src/runtime/containers/fallback.rs", 1, "a marker"),
+    ("mesh/src/runtime/containers/layers.rs", 2, "a marker"),
+    ("replication/copies/src/relocation.rs", 2, "after `set_leftovers_aside` and a synced copy"),
     ("mesh/src/runtime/containers/images/seeds.rs", 1, "after `Volumes::set_aside`"),
     ("mesh/src/runtime/containers/preserve.rs", 1, "after `Aside::write`"),
     (
