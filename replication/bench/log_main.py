@@ -10,6 +10,7 @@ from pathlib import Path
 
 import log_costs
 import log_files
+import log_history
 import log_postgres
 import log_volume
 from log_plan import Plan
@@ -21,6 +22,7 @@ PARTS = {
     "postgres": log_postgres.postgres,
     "files": log_files.files,
     "port": log_costs.port,
+    "history": log_history.history,
     "large": log_files.large,
     "wear": log_files.wear,
     "memory": log_files.memory,
@@ -45,7 +47,7 @@ def main(description: str) -> None:
     parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 43 GB of free space")
     parser.add_argument("--volumes", help="for `volume`, as MB/FILES (default: 2000/500,100/50000)")
     parser.add_argument("--before", type=Path, help="an earlier program, with which each part runs, too")
-    parser.add_argument("--jobs", help=f"for `postgres`: some of {','.join(log_postgres.JOBS)}")
+    parser.add_argument("--jobs", help=f"for `postgres` and `history`: some of {','.join(log_postgres.JOBS)}")
     parser.add_argument("--engine", default="log", choices=["log", "folder"], help="the engine to measure")
     parser.add_argument("--beside", help="further engines for all parts but `postgres`, such as folder")
     parser.add_argument("--preset", default="lan")

@@ -91,6 +91,12 @@ def start_servers(stack: contextlib.ExitStack, boards: Testbed, plan: Plan) -> N
     sql("standby", "SELECT pg_reload_conf()")
 
 
+def transactions_of(port: int, *words: str) -> float:
+    """Runs pgbench. Returns its transactions a second."""
+    told = client("pgbench", port, "--no-vacuum", *words, given="INSERT INTO numbers VALUES (1)")
+    return float(re.findall(r"^tps = ([\d.]+)", told, re.MULTILINE)[0])
+
+
 def transactions_a_second(boards: Testbed, plan: Plan, job: str, peer: str) -> float:
     # All servers live all the time. So the others must have finished their work, and each round begins at a checkpoint.
     caught_up = "SELECT sync_state = 'sync' AND replay_lsn = pg_current_wal_flush_lsn() FROM pg_stat_replication"
@@ -99,13 +105,12 @@ def transactions_a_second(boards: Testbed, plan: Plan, job: str, peer: str) -> f
     until("PostgreSQL's standby has caught up", lambda: sql("standby", caught_up) == "t")
     time.sleep(0 if plan.is_quick else 2)
     before = boards.protected("postgres", plan.engine)
-    words = ["--no-vacuum", f"--time={plan.seconds or 5}", *JOBS[job]]
-    told = client("pgbench", PORTS[peer], *words, given="INSERT INTO numbers VALUES (1)")
+    rate = transactions_of(PORTS[peer], f"--time={plan.seconds or 5}", *JOBS[job])
     # Fsyncs that were answered without the standby would flatter the log.
     after = boards.instance("postgres")
     if peer == "hedgerow" and any(before.get(key) != after.get(key) for key in ("epoch", "standby", "fsync")):
         raise Failure(f"the service did not stay protected during {job}: {after}")
-    return float(re.findall(r"^tps = ([\d.]+)", told, re.MULTILINE)[0])
+    return rate
 
 
 def postgres(plan: Plan) -> Iterator[str]:

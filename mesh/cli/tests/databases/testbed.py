@@ -132,22 +132,24 @@ class Testbed:
             subprocess.run(["mount", "--mkdir", "-o", "loop", image, self.place / board], check=True)
             (self.place / board / "lost+found").rmdir()
 
-    def form(self) -> None:
+    def form(self, count: int = len(BOARDS)) -> None:
         self.order("b1", "init", "home")
         self.up("b1")
         until("the first board runs", lambda: self.ask("b1", "status"))
-        for board in BOARDS[1:]:
+        for board in BOARDS[1:count]:
             ticket = json.loads(self.order("b1", "ticket", "new", "-o", "json"))["ticket"]
             self.order(board, "join", "-", given=ticket)
             # Any board can then give orders.
             for name in ("operator.key", "operator.credential"):
                 shutil.copy(self.place / "b1" / name, self.place / board)
             self.up(board)
-        until("all boards see each other", lambda: (self.ask("b1", "status") or {}).get("up") == len(BOARDS))
+        until("all boards see each other", lambda: (self.ask("b1", "status") or {}).get("up") == count)
 
-    def run_service(self, name: str, command: list[str], replicate: dict[str, str], user: str | None = None) -> None:
+    def run_service(
+        self, name: str, command: list[str], replicate: dict[str, str], user: str | None = None, more: dict[str, int] | None = None
+    ) -> None:
         """Orders a process whose state is the folder `state`."""
-        keys = {"name": name, "command": command, "state": "state"} | ({"user": user} if user else {})
+        keys = {"name": name, "command": command, "state": "state"} | ({"user": user} if user else {}) | (more or {})
         keys |= {f"replicate.{key}": value for key, value in replicate.items()}
         self.order("b1", "run", "-", given="".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
 
