@@ -121,7 +121,7 @@ pub(super) async fn checked_states(
 }
 
 /// The undo states of an instance, those of the active first, and whether all its boards were asked. Each board must
-/// answer, except for a standby that is down and a board whose release keeps no such states.
+/// answer, except for a standby that is down or lacks its disk, and a board whose release keeps no such states.
 async fn required_listings(
     session: &Session,
     view: &InstanceView,
@@ -142,6 +142,14 @@ async fn required_listings(
         }
         let asked = timeout(REQUIRED_LIST_TIMEOUT, read_listing(session, *board, name, false));
         let why = match asked.await.ok().flatten() {
+            Some(listing) if listing.lacks_disk && index > 0 => {
+                session.warn(&format!(
+                    "{board_name} lacks its disk, which may have a later state of {name}"
+                ));
+                is_complete = false;
+                continue;
+            }
+            Some(listing) if listing.lacks_disk => "its disk is missing".to_owned(),
             Some(listing) if listing.is_unreadable => clean(&listing.fault.unwrap_or_default()),
             Some(listing) => {
                 copies.extend(listing.states.into_iter().map(|it| (*board, it)));

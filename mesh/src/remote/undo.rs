@@ -46,6 +46,8 @@ pub(crate) struct Listing {
     pub(crate) advice: Option<Advice>,
     /// Whether the board cannot read its list of states. Then `fault` says why.
     pub(crate) is_unreadable: bool,
+    /// Whether the disk of the instance is missing, so that the board knows none of its states.
+    pub(crate) lacks_disk: bool,
     /// The space of all states, without the folder that has the present files. None: unknown.
     pub(crate) stored_bytes: Option<u64>,
     /// The times of which each second can be restored from this board, oldest first.

@@ -42,13 +42,14 @@ impl Client {
         question: Question,
     ) -> Result<Listing> {
         let (store, name) = (self.store_folder(name).await?, name.clone());
-        let found = self.query(move |_, node| {
+        let found = self.query(move |services, node| {
             let instance = node.directory().instance_named(&name);
+            let lacks_disk = services.copies.stores().is_missing(&instance);
             let spec = node.ordered(&instance).map(|(spec, _)| spec);
             let is_history_off = spec.is_some_and(|spec| History::of(spec) == History::Off);
-            (spec.map(ServiceSpec::digest), is_history_off, instance, node.root())
+            (spec.map(ServiceSpec::digest), is_history_off, lacks_disk, instance, node.root())
         });
-        let (current, is_history_off, instance, root) = found.await.map_err(failed)?;
+        let (current, is_history_off, lacks_disk, instance, root) = found.await.map_err(failed)?;
         let mut periods = Vec::new();
         if question.wants_space {
             let checked = async {
@@ -83,6 +84,7 @@ impl Client {
                 fault,
                 advice,
                 is_unreadable,
+                lacks_disk,
                 stored_bytes,
                 periods,
                 is_history_off,

@@ -160,6 +160,7 @@ fn one_board_waits_for_a_late_disk_and_keeps_its_checkpoints() {
     cluster.cut_power(1);
     cluster.up(1);
     until_says(&cluster, "its disk is missing");
+    assert_eq!(cluster.boards[1].json(&["states", "notes"])["silent"][0], "1");
     disks.plug(&cluster, 1);
     until_runs_on(&cluster, 1);
     assert!(content(&disks.path(1, LIVE)) == new);

@@ -142,7 +142,7 @@ impl Client {
 
         // The boards have dropped their lost states by now.
         let reply = self.answer(Command::States(name.clone())).await?;
-        let Reply::States(base) = reply else { return Err(AskError::bug()) };
+        let Reply::States(mut base) = reply else { return Err(AskError::bug()) };
         let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
 
         let [mut updates, mut takeovers, mut restores] = [(); 3].map(|()| Vec::new());
@@ -152,6 +152,9 @@ impl Client {
         let without_role = others.iter().zip(other_listings).map(|it| (it, false));
         for (((_, board), listing), has_role) in with_role.chain(without_role) {
             let listing = listing.unwrap_or_default();
+            if has_role && listing.lacks_disk && !base.silent.contains(board) {
+                base.silent.push(board.clone());
+            }
             history.extend(periods_of(&listing.periods, board, has_role));
             updates.extend(listing.states.into_iter().filter(|_| has_role).map(|it| (it, board)));
             for state in listing.before_takeovers {
