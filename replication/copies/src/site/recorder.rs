@@ -85,6 +85,21 @@ impl Site {
         }
     }
 
+    /// Records what the last run has left in its log. Call this before the next file server removes that log. Blocks.
+    ///
+    /// The feed does that when a file server ends. But a new epoch gets a new feed, which may never meet the old server.
+    pub(crate) fn finish_recording(&self) {
+        if locked(&self.recorder.inbox).is_none() {
+            return;
+        }
+
+        let last = log::segments(&self.log_folder().segments()).unwrap_or_default().pop();
+        if let Some((state, offset)) = last {
+            self.record_log(Position { state, offset });
+        }
+        self.recorder.close();
+    }
+
     /// An earlier agent may have begun a segment. Otherwise the inbox begins at `end`.
     fn open_recording(&self, end: Position) -> io::Result<Inbox> {
         let folder = self.log_folder().recording();

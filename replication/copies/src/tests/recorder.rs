@@ -55,3 +55,21 @@ fn the_history_is_compressed_outlasts_its_agent_and_continues_after_a_gap() {
     let last_after = |base| times::find(&history, state(base), 99).unwrap().before;
     assert_eq!([1, 3].map(last_after), [Some(12), Some(15)]);
 }
+
+#[test]
+fn a_start_records_the_last_writes_of_the_run_before_it() {
+    let top = hedgerow_testkit::temp_dir();
+    let stores = StoreWorkers::open(top.path()).unwrap().0;
+    let site = stores.of(&crate::tests::shop()).unwrap().site;
+    let history = site.log_folder().history();
+    let mut writer = Writer::new(&site.log_folder().segments()).unwrap();
+    fs::create_dir_all(&history).unwrap();
+    site.recorder.set_on(true);
+    writer.cut(state(1));
+    site.record_log(write(&mut writer, 10));
+
+    writer.cut(state(2));
+    write(&mut writer, 11);
+    site.finish_recording();
+    assert_eq!(times::find(&history, state(1), 99).unwrap().before, Some(11));
+}

@@ -103,6 +103,8 @@ pub fn begin(
     (epoch, begin): (Epoch, Begin),
     next: NextVersion,
 ) -> Result<Begun, FolderError> {
+    worker.site.finish_recording();
+
     // A writer is the digest of a version, and the epoch in which it wrote the data.
     let last_writer = worker.storage.catalog.writer();
     let mut writer_to_keep =

@@ -109,13 +109,24 @@ fn one_board_keeps_each_second_until_the_history_is_turned_off() {
 
 #[test]
 fn the_undo_of_a_restore_has_the_last_writes() {
+    undo_has_the_last_writes(ALONE, |_| 1);
+}
+
+#[test]
+fn with_a_standby_the_undo_of_a_restore_has_the_last_writes() {
+    let text = ALONE.replace("== 1", "!= 0");
+    undo_has_the_last_writes(&text, |cluster| protected(cluster).0);
+}
+
+fn undo_has_the_last_writes(service: &str, active: impl Fn(&Cluster) -> usize) {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };
     let script = "while date +%N >> state/ticks; do sync state/ticks; sleep 0.02; done";
-    let text = ALONE.replace("['sleep', '1000']", &format!("['sh', '-c', '{script}']"));
+    let text = service.replace("['sleep', '1000']", &format!("['sh', '-c', '{script}']"));
     cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    let active = active(&cluster);
     until_history_is_open(&cluster);
-    let (time, _) = change(&cluster, 1, "touch word data");
-    change(&cluster, 1, "touch word");
+    let (time, _) = change(&cluster, active, "touch word data");
+    change(&cluster, active, "touch word");
 
     let said = cluster.boards[0].text(&["restore", "notes", "--at", &time, "--yes"]).out;
     let undo = said.split_whitespace().skip_while(|word| *word != "--at").nth(1).expect(&said);
@@ -125,7 +136,7 @@ fn the_undo_of_a_restore_has_the_last_writes() {
 
     let undo = undo.trim_end_matches(['`', '.']);
     cluster.boards[0].json(&["restore", "notes", "--at", undo, "--yes"]);
-    let restored = fs::read(live_folder(&cluster, 1).join("ticks")).unwrap();
+    let restored = fs::read(live_folder(&cluster, active).join("ticks")).unwrap();
     // The last line may not have been synced.
     assert!(restored.starts_with(&written[..written.len() - 10]));
 }
@@ -148,4 +159,39 @@ fn one_board_writes_its_history_compressed_and_only_once() {
         assert!(bytes < 500_000, "{bytes} bytes in {}", folder.display());
     }
     assert_exports(&cluster, &seconds);
+}
+
+#[test]
+fn beside_release_0_4_an_export_is_never_too_late_and_the_history_continues_after_the_update() {
+    let Some(released) = released(crate::update::RELEASE_0_4) else { return };
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (new, old) = protected(&cluster);
+    cluster.cut_power(old);
+    cluster.boards[old].json(&["downgrade"]);
+    cluster.boards[old].program = released;
+    cluster.up(old);
+
+    // The old board is first the standby, and then the active.
+    for active in [new, old] {
+        assert_eq!(protected(&cluster).0, active);
+        let (_, stored) = change(&cluster, active, "echo stored > word; sync word");
+        checkpoint(&cluster.boards[0]);
+        let (time, exact) = change(&cluster, active, "echo exact > word; sync word");
+        change(&cluster, active, "sleep 1; echo late > word; sync word");
+        assert!([stored, exact].contains(&exported(&cluster.boards[0], &["--at", &time])));
+        cluster.boards[0].json(&["failover", "notes"]);
+        until_runs_on(&cluster, new + old - active);
+    }
+
+    protected(&cluster);
+    cluster.cut_power(old);
+    cluster.boards[old].program = HEDGEROW.into();
+    cluster.up(old);
+    protected(&cluster);
+    write(&cluster, new, "touch word; sync word");
+    until("a board has a history until now", || {
+        let listed = cluster.boards[0].states("notes");
+        listed["history"].as_array().unwrap().iter().any(|period| period["to"].is_null())
+    });
+    assert_exports(&cluster, &changes(&cluster, new));
 }
