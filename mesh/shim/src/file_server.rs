@@ -49,7 +49,7 @@ pub struct WriteLog {
 
 /// The socket of the file server that waits for `sync` and `syncfs` of this service.
 pub(crate) fn socket_for_sync(extras: &Extras) -> Option<PathBuf> {
-    extras.log.as_ref().filter(|_| extras.reports_sync).map(|log| log.folder.join(SOCKET))
+    extras.log.as_ref().map(|log| log.folder.join(SOCKET))
 }
 
 /// Call this in a process that becomes a part of the service.

@@ -109,9 +109,6 @@ pub struct Extras {
     /// Whether the end of the lease pauses the service, where that is possible.
     #[serde(default)]
     pub(crate) pauses: bool,
-    /// Whether `sync` and `syncfs` of the service wait for its file server.
-    #[serde(default)]
-    pub(crate) reports_sync: bool,
 }
 
 #[doc(hidden)]

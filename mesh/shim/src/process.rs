@@ -163,7 +163,6 @@ pub struct ProcessRuntime {
     containers: Vec<String>,
     health: Health,
     log: Option<WriteLog>,
-    reports_sync: bool,
     pauses: bool,
     scopes: Arc<Scopes>,
 }
@@ -189,7 +188,6 @@ impl ProcessRuntime {
             containers,
             health,
             log,
-            reports_sync: false,
             pauses,
             scopes,
         })
@@ -318,13 +316,6 @@ impl ProcessRuntime {
         Self { log, ..self }
     }
 
-    /// Whether `sync` and `syncfs` wait like an fsync, in services with a write log that are started from now on.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_sync_reports(self, reports_sync: bool) -> Self {
-        Self { reports_sync, ..self }
-    }
-
     /// Whether the end of the lease [pauses](super::wire::Notice::Paused) the services that are started from now on,
     /// where that is possible. By default it kills them.
     #[must_use]
@@ -399,7 +390,6 @@ impl Runtime for ProcessRuntime {
             health: self.health.clone(),
             containers: self.containers.clone(),
             log: self.log.clone(),
-            reports_sync: self.reports_sync,
             pauses: self.pauses,
             ..Extras::default()
         };

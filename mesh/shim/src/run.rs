@@ -125,10 +125,8 @@ impl Run {
         let (err, their_err) = io::pipe().map_err(SpawnError::Init)?;
         let stdio = [theirs.as_fd(), their_out.as_fd(), their_err.as_fd()].map(Some);
         let main = || {
-            // This goes to the log of the service. An old kernel refuses the flags, which is no news at each start.
-            if let Err(why) = report_sync_calls(sync_socket)
-                && why.kind() != io::ErrorKind::InvalidInput
-            {
+            // This goes to the log of the service.
+            if let Err(why) = report_sync_calls(sync_socket) {
                 eprintln!("hedgerow: `sync` will not wait for the standby; use `sync FILE`: {why}");
             }
             init_main(containment.pid_namespace, false)

@@ -98,9 +98,7 @@ impl Shims {
         let launcher = launcher.with_addresses(job.addresses());
         let launcher = launcher.with_pauses(pauses::are_allowed(job, run));
         let launcher = launcher.with_log(write_log::of(job, run)?);
-        let all = job.spec.containers().unwrap_or_default();
-        // CRIU cannot run under a seccomp filter.
-        let (launcher, containers) = (launcher.with_sync_reports(!all.memory), all.containers);
+        let containers = job.spec.containers().unwrap_or_default().containers;
         // A single container writes no name before its lines.
         let labelled = containers.iter().filter(|_| containers.len() > 1);
         let launcher = launcher.with_containers(labelled.map(|it| it.name.clone()).collect());

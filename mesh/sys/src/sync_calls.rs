@@ -23,25 +23,24 @@ pub struct Call {
 pub struct Listener(pub OwnedFd);
 
 impl Listener {
-    /// Filters the calling thread and its later children, for good. Needs root and Linux 5.19, from which on only a fatal
-    /// signal ends the wait of a call that the listener has received.
-    #[expect(unsafe_code, reason = "rustix has no `seccomp`")]
+    /// Filters the calling thread and its later children, for good. Needs root.
+    ///
+    /// From Linux 5.19 on, only a fatal signal ends the wait of a call that the listener has received. Before, a signal with a
+    /// handler does, too.
     pub fn install() -> io::Result<Self> {
-        let mut filter = filter();
-        let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
         // Without `SPEC_ALLOW`, a filter may turn on mitigations that slow the service down.
-        let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
-            | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
-            | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
-
-        // SAFETY: the program outlives the call, and a successful call returns a new descriptor.
-        unsafe {
-            let mode = libc::SECCOMP_SET_MODE_FILTER;
-            match libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) {
-                ..0 => Err(io::Error::last_os_error()),
-                descriptor => Ok(Self(OwnedFd::from_raw_fd(descriptor as RawFd))),
+        let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
+        let killable = flags | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
+        let descriptor = match set_filter(&mut filter(), killable) {
+            Err(why) if why.kind() == io::ErrorKind::InvalidInput => {
+                set_filter(&mut filter(), flags)
             }
-        }
+            other => other,
+        }?;
+
+        #[expect(unsafe_code, reason = "rustix has no `seccomp`")]
+        // SAFETY: with `NEW_LISTENER`, a successful call returns a new descriptor.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(descriptor) }))
     }
 
     /// Waits for a call. None: all filtered processes have ended.
@@ -90,14 +89,19 @@ impl Listener {
     }
 }
 
+#[expect(unsafe_code, reason = "rustix has no `seccomp`")]
+fn set_filter(filter: &mut [sock_filter], flags: libc::c_ulong) -> io::Result<RawFd> {
+    let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    let mode = libc::SECCOMP_SET_MODE_FILTER;
+    // SAFETY: the program outlives the call.
+    match unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) } {
+        ..0 => Err(io::Error::last_os_error()),
+        result => Ok(result as RawFd),
+    }
+}
+
 /// Reports the [`CALLS`], and allows all others. It reads no arguments, so the kernel caches its verdicts.
 fn filter() -> Vec<sock_filter> {
-    let step = |code: u32, k: u32, jf: u8| sock_filter { code: code as u16, jt: 0, jf, k };
-    let load = |offset: usize| step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset as u32, 0);
-    let skip_unless =
-        |value, count| step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, count);
-    let verdict = |action| step(libc::BPF_RET | libc::BPF_K, action, 0);
-
     let rule = |(architecture, sync, syncfs)| {
         [
             load(offset_of!(seccomp_data, arch)),
@@ -110,6 +114,22 @@ fn filter() -> Vec<sock_filter> {
         ]
     };
     CALLS.into_iter().flat_map(rule).chain([verdict(libc::SECCOMP_RET_ALLOW)]).collect()
+}
+
+fn load(offset: usize) -> sock_filter {
+    step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset as u32, 0)
+}
+
+fn skip_unless(value: u32, count: u8) -> sock_filter {
+    step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, count)
+}
+
+fn verdict(action: u32) -> sock_filter {
+    step(libc::BPF_RET | libc::BPF_K, action, 0)
+}
+
+fn step(code: u32, k: u32, jf: u8) -> sock_filter {
+    sock_filter { code: code as u16, jt: 0, jf, k }
 }
 
 /// The `AUDIT_ARCH` value and the numbers of `sync` and `syncfs` for x86-64, x86, AArch64, Arm and RISC-V. An image may have
@@ -130,5 +150,40 @@ mod tests {
     fn the_table_has_the_numbers_of_this_architecture() {
         let own = (libc::SYS_sync as u32, libc::SYS_syncfs as u32);
         assert!(CALLS.iter().any(|it| (it.1, it.2) == own));
+    }
+
+    /// Makes this thread refuse the flag that Linux 5.19 has added, as earlier versions do.
+    fn refuse_new_flag() {
+        let flag = libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV as u32;
+        let mut filter = [
+            load(offset_of!(seccomp_data, nr)),
+            skip_unless(libc::SYS_seccomp as u32, 3),
+            load(offset_of!(seccomp_data, args) + size_of::<u64>()),
+            step(libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K, flag, 1),
+            verdict(libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
+            verdict(libc::SECCOMP_RET_ALLOW),
+        ];
+        rustix::thread::set_no_new_privs(true).unwrap();
+        set_filter(&mut filter, 0).unwrap();
+    }
+
+    #[test]
+    fn calls_are_reported_before_linux_5_19() {
+        let (sender, installed) = std::sync::mpsc::channel();
+        let caller = std::thread::spawn(move || {
+            refuse_new_flag();
+            sender.send(Listener::install()).unwrap();
+            rustix::fs::syncfs(std::fs::File::open("/proc").unwrap())
+        });
+
+        let listener = match installed.recv().unwrap() {
+            Err(why) if why.kind() == io::ErrorKind::ResourceBusy => {
+                return eprintln!("SKIPPED: another program intercepts the calls of this test");
+            }
+            other => other.unwrap(),
+        };
+        let call = listener.next_call().unwrap();
+        listener.answer(call, Err(rustix::io::Errno::DQUOT));
+        assert_eq!(caller.join().unwrap(), Err(rustix::io::Errno::DQUOT));
     }
 }
