@@ -23,6 +23,7 @@ mod limit;
 mod map;
 mod members;
 mod memory;
+mod messaging;
 mod meta;
 mod operate;
 pub(crate) mod queue;
@@ -37,6 +38,7 @@ mod updates;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+#[cfg(feature = "net")]
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +72,7 @@ pub use self::limit::Limit;
 pub use self::map::{Entry, Map};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
+use self::messaging::Messaging;
 #[doc(hidden)]
 pub use self::queue::outboxes_with_backlog;
 pub use self::queue::{Batch, Message, Queue, Receiver};
@@ -123,9 +126,7 @@ pub struct Mesh {
     hosts: Hosts,
     members: watch::Receiver<Members>,
     streams: Streams,
-    maps: Arc<map::Session>,
-    leader_lease: Duration,
-    queues: Arc<queue::Queues>,
+    messaging: Messaging,
     #[cfg(feature = "net")]
     updates: Option<Arc<crate::updates::application::Application>>,
 }
@@ -201,9 +202,7 @@ impl Mesh {
             hosts: self.hosts.clone(),
             members: self.members.clone(),
             streams: self.streams.clone(),
-            maps: self.maps.clone(),
-            leader_lease: self.leader_lease,
-            queues: self.queues.clone(),
+            messaging: self.messaging.clone(),
             #[cfg(feature = "net")]
             updates: self.updates.clone(),
         }
@@ -298,7 +297,7 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::Name`]: the name is empty or too long.
     pub fn topic<T>(&self, name: &str) -> Result<Topic<T>, MeshError> {
-        Topic::new(self.client.clone(), name)
+        self.messaging.topic(name)
     }
 
     /// What the boards measure about themselves, every two seconds, as topics `telemetry:BOARD:METRIC`. In `pattern`, `*` stands
@@ -370,7 +369,7 @@ impl Mesh {
         let deadline = deadline.max(Instant::now() + FLUSH_RESERVE);
         let (is_flushed, _is_saved) = tokio::join!(
             topics.flush(deadline),
-            tokio::time::timeout(FLUSH_RESERVE, self.maps.flush()),
+            tokio::time::timeout(FLUSH_RESERVE, self.messaging.maps.flush()),
         );
 
         if !is_flushed {
@@ -469,6 +468,7 @@ impl Mesh {
     async fn start(node: Node, builder: Builder, home: PathBuf) -> Result<Self, MeshError> {
         let client = node.client().in_terms(Terms::METHODS);
         let (members, members_task) = members::keep(client.clone());
+        let messaging = Messaging::new(client.clone(), node.id(), &home, builder.leader_lease());
         #[cfg(feature = "control")]
         let control = Control::start(&Home::at(&home), node.client()).inspect_err(|error| {
             tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");
@@ -485,9 +485,7 @@ impl Mesh {
             id: alive.node.id(),
             #[cfg(feature = "net")]
             hosts: alive.node.hosts(),
-            maps: Arc::new(map::Session::new(client.clone(), alive.node.id(), &home)),
-            leader_lease: builder.leader_lease(),
-            queues: Arc::default(),
+            messaging,
             #[cfg(feature = "net")]
             updates: builder.updates,
             alive: Some(alive),

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::admission::unless_refused;
 use super::limit::checked_name;
 use super::map::Session;
-use super::{Limit, Mesh, MeshError, random_id};
+use super::{Limit, Mesh, MeshError, Messaging, random_id};
 use crate::agent::maps::{POLL_TIME, Request, Response};
 
 /// A lease is renewed after this part of it. A leader also stops that much early, for the drift of clocks and its last steps.
@@ -62,11 +62,16 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::InvalidName`], [`Limit::Leaderships`], [`MeshError::NotAdmitted`] or [`MeshError::Gone`].
     pub async fn lead(&self, name: &str) -> Result<Leader, MeshError> {
+        self.messaging.lead(name, self.messaging.leader_lease).await
+    }
+}
+
+impl Messaging {
+    pub(super) async fn lead(&self, name: &str, lease: Duration) -> Result<Leader, MeshError> {
         let name = checked_name(name)?.to_owned();
         let session = self.maps.clone();
         let (sender, until) = watch::channel(Time(0));
-        let candidate =
-            Candidate { session, name, id: random_id(), lease: self.leader_lease, until: sender };
+        let candidate = Candidate { session, name, id: random_id(), lease, until: sender };
 
         let (elected, election) = oneshot::channel();
         let task = self.client.spawn(candidate.run(elected));

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 pub(super) use self::session::Session;
 use super::limit::{checked_name, value_json};
-use super::{Limit, Mesh, MeshError};
+use super::{Limit, Mesh, MeshError, Messaging};
 use crate::agent::maps::{KEY_BYTES_MAX, Key, POLL_TIME, Versioned};
 
 /// Longer than a takeover with an election.
@@ -72,6 +72,12 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::InvalidName`].
     pub fn map<T>(&self, name: &str) -> Result<Map<T>, MeshError> {
+        self.messaging.map(name)
+    }
+}
+
+impl Messaging {
+    pub(super) fn map<T>(&self, name: &str) -> Result<Map<T>, MeshError> {
         let name = checked_name(name)?.to_owned();
         Ok(Map { session: self.maps.clone(), name, timeout: TIMEOUT, of: PhantomData })
     }

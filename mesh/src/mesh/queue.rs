@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use self::outbox::{Outbox, Record};
 use self::sender::Sender;
 use super::limit::{QUEUES_MAX, checked_name, value_json};
-use super::{Limit, Mesh, MeshError, NodeId, Requests, Responder};
+use super::{Limit, Mesh, MeshError, Messaging, NodeId, Requests, Responder};
 use crate::board::home::HOSTED;
 
 /// The folder of the outboxes, and the start of the name by which a receiver is found and called.
@@ -84,12 +84,18 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::InvalidName`] or [`Limit::Queues`].
     pub fn queue<T>(&self, name: &str) -> Result<Queue<T>, MeshError> {
+        self.messaging.queue(name)
+    }
+}
+
+impl Messaging {
+    pub(super) fn queue<T>(&self, name: &str) -> Result<Queue<T>, MeshError> {
         let name = format!("{PREFIX}/{}", checked_name(name)?);
         let mut queues = self.queues.0.lock().unwrap_or_else(PoisonError::into_inner);
         Limit::Queues.check(queues.len() < QUEUES_MAX || queues.contains_key(&name))?;
 
         let start = |name: &String| {
-            Sender::start(&self.client, self.id, name, self.home.join(HOSTED).join(name))
+            Sender::start(&self.client, self.me, name, self.home.join(HOSTED).join(name))
         };
         Ok(Queue { sender: queues.entry(name).or_insert_with_key(start).clone(), of: PhantomData })
     }

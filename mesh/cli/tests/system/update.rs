@@ -160,7 +160,7 @@ fn a_service_in_a_btrfs_image_of_0_3_1_keeps_running_and_leaves_it_at_its_next_s
     assert!((0..3).all(|at| has_image(&boards[at]) == (at == active)));
 
     let board = &boards[active];
-    until("all boards are known as updated", || board.status().unwrap()["wire"] == 5);
+    until("all boards are known as updated", || board.status().unwrap()["wire"] == 6);
     board.json(&["run", &file(board, &text)]);
     until("its data is in place", || board.home.join("copies/kv.0/.in-place").exists());
     assert!(!has_image(board) && !board.home.join("services/kv/.hedgerow-image").exists());

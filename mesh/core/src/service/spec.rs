@@ -375,6 +375,9 @@ impl ServiceSpec {
     pub fn wire_version(&self) -> u16 {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
+            later if self.is_maps_with_log() => {
+                later.extensions.wire_version().max(crate::wire::WIRE_MAP_LOG)
+            }
             later if !later.extensions.is_empty() => later.extensions.wire_version(),
             later if later.containers.contains("..") && !self.port_ranges().is_empty() => {
                 crate::wire::WIRE_EXTENSIONS
@@ -411,6 +414,12 @@ impl ServiceSpec {
     /// Whether the service is a part of the program of its board.
     pub fn is_hosted(&self) -> bool {
         self.command.first().is_some_and(|program| **program == *HOSTED_COMMAND)
+    }
+
+    /// Whether this is [`MAPS_SERVICE`] with the write log. No other hosted service can have that log.
+    #[doc(hidden)]
+    pub fn is_maps_with_log(&self) -> bool {
+        *self.name == *MAPS_SERVICE && self.is_hosted() && self.later.log.is_some()
     }
 
     /// What an fsync waits for. A service that keeps running in isolation cannot wait for another board.
@@ -565,7 +574,7 @@ impl ServiceSpec {
     fn check_log(&self) -> Result<(), SpecError> {
         match self.later.log {
             Some(_) if self.state.is_none() => Err(SpecError::LogOfNothing),
-            Some(_) if self.is_hosted() => Err(SpecError::HostedLog),
+            Some(_) if self.is_hosted() && !self.is_maps_with_log() => Err(SpecError::HostedLog),
             Some(Fsync::Standby | Fsync::Strict) if self.replicate.commit == Commit::Standby => {
                 Err(SpecError::CommitAndFsync)
             }

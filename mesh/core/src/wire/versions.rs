@@ -9,7 +9,7 @@
 //! To add a version, raise [`WIRE_VERSION`] and begin a new section. A released value never changes.
 
 /// The wire version of this build. It also speaks every version from [`WIRE_VERSION_MIN`] on.
-pub const WIRE_VERSION: u16 = 5;
+pub const WIRE_VERSION: u16 = 6;
 
 // ---- Version 1, since release 0.1.0 ----
 
@@ -152,3 +152,10 @@ pub(crate) const WIRE_RUNS_ALONE: u16 = 5;
 /// [`Message::DrillResult`](super::Message::DrillResult).
 /// Below: the active gets `Drilled`, which does not say which version was tried.
 pub(crate) const WIRE_DRILL_RESULTS: u16 = 5;
+
+// ---- Version 6, since release 0.5.0 ----
+
+/// The service of the maps has the write log, and answers lists, watches and transactions.
+/// Below: that service commits whole states, and a board does not hold it once it has the log.
+#[doc(hidden)]
+pub const WIRE_MAP_LOG: u16 = 6;

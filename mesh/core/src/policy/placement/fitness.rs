@@ -47,6 +47,8 @@ impl<'a> Requirements<'a> {
             "with a data folder that a reboot empties (tmpfs)"
         } else if *spec.name == *MAPS_SERVICE && spec.is_hosted() && !board.can_hold_maps() {
             "of a release without maps"
+        } else if spec.is_maps_with_log() && board.wire.1 < crate::wire::WIRE_MAP_LOG {
+            "of a release that cannot read these maps"
         } else {
             self.loses_memory(board)?
         };
