@@ -18,10 +18,9 @@ use crate::sync_calls;
 use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
 
 /// Serves a new connection, or closes it if there are too many.
-pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd, mount: u32) {
+pub(crate) fn spawn(server: &Arc<Server>, socket: Arc<OwnedFd>, mount: Option<u32>) {
     let before = server.connections.fetch_add(1, Ordering::SeqCst);
-    let mut connection =
-        Connection { server: server.clone(), socket: Arc::new(socket), mount, held_until: None };
+    let mut connection = Connection { server: server.clone(), socket, mount, held_until: None };
 
     if before < CONNECTIONS_MAX {
         // If the thread cannot start, the connection is dropped.
@@ -34,8 +33,8 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd, mount: u32) {
 struct Connection {
     server: Arc<Server>,
     socket: Arc<OwnedFd>,
-    /// The number of the FUSE connection.
-    mount: u32,
+    /// The number of the FUSE connection. None: the server is [embedded](crate::embedded).
+    mount: Option<u32>,
     /// Set while this connection pauses all changes (a hold). At this deadline, the connection is closed.
     held_until: Option<Instant>,
 }
@@ -96,8 +95,9 @@ impl Connection {
             }
             Request::Received(end) => self.server.syncs.on_received(end),
             Request::SyncCalls => {
-                let spawn = |it| sync_calls::spawn(self.server.clone(), Listener(it), self.mount);
-                fd.into_iter().for_each(spawn);
+                if let Some((fd, mount)) = fd.zip(self.mount) {
+                    sync_calls::spawn(self.server.clone(), Listener(fd), mount);
+                }
                 return Ok(());
             }
             Request::NextChange(inode, ctime_ns, from) => {
@@ -114,10 +114,13 @@ impl Connection {
                 return self.refuse("a cut needs a hold");
             }
             Request::Cut(id) => self.server.with_tree(|tree| tree.cut(id)),
+            Request::CanGuard if self.mount.is_none() => return self.refuse("it has no mount"),
             Request::IsGuarding if !self.server.with_tree(|tree| tree.guard.is_on()) => {
                 return self.refuse("its guard is off");
             }
             Request::Backing | Request::CanGuard | Request::IsGuarding => {}
+            // Only a mount has mapped pages.
+            Request::Flush if self.mount.is_none() => {}
             Request::Flush => {
                 // An index that was replaced takes space while it is open.
                 self.server.verifier.reload();

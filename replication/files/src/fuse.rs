@@ -388,7 +388,9 @@ impl Filesystem for Requests {
 
     fn fsync(&self, _: &Request, id: INodeNo, _: FileHandle, only_data: bool, reply: ReplyEmpty) {
         match self.0.file(id.0, AccessMode::Read) {
-            Ok((file, _)) => syncs::fsync(&self.0, id.0, file, only_data, reply),
+            Ok((file, _)) => {
+                syncs::fsync(&self.0, id.0, file, only_data, Box::new(convert::done(reply)))
+            }
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -451,7 +453,9 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         match self.0.listings.folder(handle.0) {
-            Ok(folder) => syncs::fsync(&self.0, id.0, folder, only_data, reply),
+            Ok(folder) => {
+                syncs::fsync(&self.0, id.0, folder, only_data, Box::new(convert::done(reply)))
+            }
             Err(error) => reply.error(errno(error)),
         }
     }

@@ -57,6 +57,7 @@ pub(crate) struct Journal {
     /// When the ticker thread flushes. An fsync does not reset this time, or each commit would wake the ticker.
     due: Option<Instant>,
     delay: Duration,
+    is_closed: bool,
     waker: Arc<Waker>,
 }
 
@@ -90,6 +91,7 @@ impl Journal {
             unflushed: false,
             due: None,
             delay,
+            is_closed: false,
             waker: Arc::new(Waker::new()?),
         })
     }
@@ -296,6 +298,17 @@ impl Journal {
         }
     }
 
+    /// Flushes the log for the last time, and ends the ticker.
+    pub(crate) fn close(&mut self) {
+        self.publish();
+        (self.is_closed, self.follower, self.shortcut) = (true, None, None);
+        self.waker.wake();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
     /// Whether the follower does not know yet that the last fsync on the direct link has returned.
     fn owes_direct_answer(&self) -> bool {
         self.reported.answered < self.quiet_ticket
@@ -349,7 +362,7 @@ impl Journal {
 /// The main function of the ticker's thread.
 pub(crate) fn tick(server: &Server) {
     let waker = server.with_tree(|tree| tree.journal.waker.clone());
-    loop {
+    while !server.with_tree(|tree| tree.journal.is_closed) {
         let (sleep, full_socket) = server.with_tree(|tree| tree.journal.tick());
 
         let sleep = sleep.and_then(|sleep| Timespec::try_from(sleep).ok());

@@ -18,6 +18,8 @@
 //!
 //! The lock of the tree orders all changes and their records. Reads of content, syncs and acknowledgements do not take
 //! this lock.
+//!
+//! A service inside of the agent needs no mount. It uses the same server through `embedded`.
 
 mod cache;
 mod clean;
@@ -25,9 +27,12 @@ mod control;
 mod detached;
 #[doc(hidden)]
 pub mod direct;
+#[doc(hidden)]
+pub mod embedded;
 mod fuse;
 mod journal;
 mod kernel_opens;
+mod listener;
 mod mount;
 mod nodes;
 mod opened;

@@ -1,31 +1,29 @@
 //! The startup and shutdown of the file server's process.
 
-use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::{Config, Session, SessionACL};
 use hedgerow_replication::log::Writer;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::guard;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::{FlockOperation, Mode, OFlags};
-use rustix::io::{Errno, retry_on_intr};
-use rustix::net::SocketFlags;
+use rustix::fs::{FlockOperation, Mode};
+use rustix::io::retry_on_intr;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
 use crate::detached::Detached;
 use crate::fuse::{REQUEST_BYTES_MAX, Requests};
 use crate::journal::{self, Journal, Waker};
+use crate::listener::{self, Listener};
 use crate::mount::{self, Mounted};
 use crate::server::Server;
-use crate::{Settings, control, kernel_opens, pages, syncs, wire, writeback};
+use crate::{Settings, control, kernel_opens, pages, syncs, writeback};
 
 /// The main function of a file server's process. The process must exit when it returns.
 ///
@@ -74,7 +72,10 @@ impl Running {
         prepare_process();
         let detach = |name| Detached::start(name).map_err(could_not("start a server for", state));
         let (flusher, watcher) = (detach("pages")?, detach("closes")?);
-        let lock = lock_mount_point(socket).map_err(could_not("mount over", state))?;
+        // A detached thread that started later would keep the lock of a killed server.
+        let lock = listener::lock_beside(socket).map_err(could_not("mount over", state))?;
+        // Leak the file: the workers outlive every value that could own the lock.
+        let lock = Box::leak(Box::new(lock));
         mount::check_mount_point(state).map_err(could_not("mount over", state))?;
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
@@ -85,7 +86,10 @@ impl Running {
             .map_err(could_not("open", state))?;
         let (mounted, device) =
             Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;
+        umask(Mode::from_raw_mode(0o177));
         let listener = Listener::new(socket).map_err(could_not("listen at", socket))?;
+        // From here on, only the umask in each request applies.
+        umask(Mode::empty());
         let server = Arc::new(server);
         // The rest of the interval is for the disk.
         let delay = interval * 4 / 5;
@@ -104,7 +108,7 @@ impl Running {
     fn run(self) -> io::Result<()> {
         let stdin = io::stdin();
         loop {
-            let mut fds = [stdin.as_fd(), self.ended.as_fd(), self.listener.fd.as_fd()]
+            let mut fds = [stdin.as_fd(), self.ended.as_fd(), self.listener.as_fd()]
                 .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
             retry_on_intr(|| poll(&mut fds, None))?;
             let [input, ended, connection] = fds.map(|fd| !fd.revents().is_empty());
@@ -121,39 +125,11 @@ impl Running {
                 }
                 return Ok(());
             }
-            if connection {
-                match rustix::net::accept_with(&self.listener.fd, SocketFlags::CLOEXEC) {
-                    Ok(fd) => control::spawn(&self.server, fd, self.mounted.connection),
-                    // The service may have used up the descriptors.
-                    Err(_) => thread::sleep(ACCEPT_PAUSE),
-                }
+            if connection && let Some(socket) = self.listener.accept() {
+                control::spawn(&self.server, socket, Some(self.mounted.connection));
             }
         }
     }
-}
-
-/// Locks `SOCKET.lock` while the server can make changes. Without the lock, two servers that start together would both find the
-/// mount point free.
-///
-/// Call this after [`Detached::start`]. Otherwise such a thread would keep the lock of a killed server.
-fn lock_mount_point(socket: &Path) -> io::Result<&'static OwnedFd> {
-    if let Some(folder) = socket.parent() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    }
-    let mut path = socket.as_os_str().to_owned();
-    path.push(".lock");
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = rustix::fs::open(path, flags, Mode::from_raw_mode(0o600))?;
-    let began = Instant::now();
-    while let Err(error) = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        match error {
-            Errno::WOULDBLOCK if began.elapsed() < LOCK_WAIT => thread::sleep(LOCK_PAUSE),
-            Errno::WOULDBLOCK => return Err(io::Error::other("another file server runs there")),
-            error => return Err(error.into()),
-        }
-    }
-    // Leak the file: the workers outlive every value that could own the lock.
-    Ok(Box::leak(Box::new(file)))
 }
 
 fn prepare_process() {
@@ -200,44 +176,7 @@ fn spawn_threads(
     Ok(ended)
 }
 
-/// The listening socket. Its file is removed on drop.
-struct Listener {
-    fd: OwnedFd,
-    path: PathBuf,
-    inode: u64,
-}
-
-impl Listener {
-    fn new(path: &Path) -> io::Result<Listener> {
-        let fd = wire::new_socket(SocketFlags::NONBLOCK)?;
-        // A server that was killed leaves its socket file.
-        let _ = fs::remove_file(path);
-        umask(Mode::from_raw_mode(0o177));
-        let bound = wire::with_address(path, |address| rustix::net::bind(&fd, address));
-        // From here on, only the umask in each request applies.
-        umask(Mode::empty());
-        bound?;
-        let listener = Listener { fd, path: path.into(), inode: fs::symlink_metadata(path)?.ino() };
-        rustix::net::listen(&listener.fd, BACKLOG)?;
-        Ok(listener)
-    }
-}
-
-impl Drop for Listener {
-    fn drop(&mut self) {
-        // The next server may listen there already.
-        if fs::symlink_metadata(&self.path).is_ok_and(|found| found.ino() == self.inode) {
-            let _ = fs::remove_file(&self.path);
-        }
-    }
-}
-
 /// Two workers are left for other requests, however slowly the disk takes fsyncs and bulk data.
 const WORKERS: usize = syncs::PARALLEL_MAX + 3;
 const DESCRIPTORS: u64 = 1 << 20;
-const BACKLOG: i32 = 16;
 const EVERY_MS_MIN: u32 = 4;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a new server waits for the previous server to exit.
-const LOCK_WAIT: Duration = Duration::from_secs(3);
-const LOCK_PAUSE: Duration = Duration::from_millis(10);

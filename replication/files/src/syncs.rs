@@ -9,13 +9,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use fuser::ReplyEmpty;
 use hedgerow_replication::log::Position;
 use hedgerow_sys::write_behind::finish_writeback;
 use rustix::io::Result;
 
 use crate::clean::sync_file_system;
-use crate::fuse::errno;
 use crate::journal::{Awaited, Tickets};
 use crate::lock;
 use crate::server::Server;
@@ -54,7 +52,7 @@ struct Fsync {
     only_data: bool,
     ticket: u64,
     awaited: Option<Awaited>,
-    reply: ReplyEmpty,
+    reply: Box<dyn FnOnce(Result<()>) + Send>,
 }
 
 /// Serves an fsync of the file or folder `id`. The reply may be sent after this call, and by another thread.
@@ -63,7 +61,7 @@ pub(crate) fn fsync(
     id: u64,
     file: Arc<OwnedFd>,
     only_data: bool,
-    reply: ReplyEmpty,
+    reply: Box<dyn FnOnce(Result<()>) + Send>,
 ) {
     // The records leave first, so that the other boards sync in parallel with this board.
     let (ticket, awaited) = server.with_tree(|tree| tree.journal.direct_ticket());
@@ -104,8 +102,8 @@ fn sync_and_reply(server: &Arc<Server>, fsync: Fsync) {
     }
 
     match server.opened.record_sync(id, result) {
-        Ok(()) => server.syncs.when_answered(ticket, id, || reply.ok()),
-        Err(error) => reply.error(errno(error)),
+        Ok(()) => server.syncs.when_answered(ticket, id, || reply(Ok(()))),
+        Err(error) => reply(Err(error)),
     }
 }
 

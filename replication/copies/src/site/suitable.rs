@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use hedgerow_core::service::spec::MAPS_SERVICE;
 use hedgerow_files::wire::Control;
 use hedgerow_replication::chunk::{CHUNK_BYTES, chunk_bytes_for};
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
@@ -29,9 +30,10 @@ impl Site {
         can_hold_volume(self.folder()) && (self.has_volume() || !self.is_program_on_trial())
     }
 
-    /// A failed trial of the program starts the release before it, which may not know volumes.
+    /// A failed trial of the program starts the release before it, which may not know volumes. The file server of the maps has
+    /// no mount, and so no guard.
     pub(crate) fn may_migrate(&self) -> bool {
-        !is_turned_off() && !self.is_program_on_trial()
+        !is_turned_off() && !self.is_program_on_trial() && *self.instance.service != *MAPS_SERVICE
     }
 
     /// Whether a rename can exchange the state folder `state` and the private folder.
