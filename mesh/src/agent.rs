@@ -9,6 +9,7 @@
 mod addresses;
 mod answers;
 pub(crate) mod application;
+pub(crate) mod backlogs;
 mod client;
 mod driver;
 pub(crate) mod error;
@@ -269,6 +270,7 @@ impl Node {
         let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let is_gateway = services.is_gateway();
         let client = Client {
+            id,
             services: services.handle(),
             requests,
             remote,

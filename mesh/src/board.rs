@@ -7,6 +7,7 @@ pub(crate) mod commit;
 pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod faults;
+pub(crate) mod folder_disk;
 pub(crate) mod health;
 pub(crate) mod home;
 pub(crate) mod journal;

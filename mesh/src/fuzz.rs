@@ -5,9 +5,11 @@ use std::io;
 use std::path::PathBuf;
 
 use hedgerow_copies::messages::{Request, Response};
+use hedgerow_core::base::machine::Time;
+use hedgerow_messaging::queues::{Outbox, SEGMENT_BYTES};
 use serde::Serialize;
 
-use crate::mesh::queue::outbox::Outbox;
+use crate::board::folder_disk::FolderDisk;
 use crate::remote::edits::{Change, read_lines};
 use crate::remote::pipe::Pipe;
 pub use crate::remote::{Channel, Frame};
@@ -35,8 +37,8 @@ pub fn changes(lines: &[u8]) -> io::Result<Vec<(PathBuf, impl Serialize + use<>)
 
 /// Reads and acknowledges all messages of an outbox.
 pub fn drain_outbox(folder: PathBuf) -> io::Result<Vec<(u64, String)>> {
-    let (mut outbox, mut all) = (Outbox::open(folder)?, Vec::new());
-    while let Some((records, end)) = outbox.next_batch()? {
+    let (mut outbox, mut all) = (Outbox::open(FolderDisk(folder), SEGMENT_BYTES, 0)?, Vec::new());
+    while let Some((records, end)) = outbox.next_batch(Time(0))? {
         all.extend(records);
         outbox.acknowledge(end)?;
     }

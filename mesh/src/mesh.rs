@@ -26,7 +26,7 @@ mod memory;
 mod messaging;
 mod meta;
 mod operate;
-pub(crate) mod queue;
+mod queue;
 mod resolve;
 mod route;
 #[cfg(feature = "net")]
@@ -67,14 +67,12 @@ pub use self::events::Events;
 pub use self::founding::OperatorKey;
 #[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
-pub use self::lead::Leader;
+pub use self::lead::{Leader, Leadership};
 pub use self::limit::Limit;
-pub use self::map::{Entry, Map};
+pub use self::map::{Entry, Map, Transaction};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
 use self::messaging::Messaging;
-#[doc(hidden)]
-pub use self::queue::outboxes_with_backlog;
 pub use self::queue::{Batch, Message, Queue, Receiver};
 use self::resolve::Moves;
 pub use self::resolve::{Resolved, ServiceChange};
@@ -84,6 +82,10 @@ pub use self::stream::{Listener, PeerStream};
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
 #[cfg(feature = "net")]
 pub use self::updates::Update;
+#[cfg(feature = "net")]
+pub use crate::agent::MeshProblem;
+#[doc(hidden)]
+pub use crate::agent::backlogs::outboxes_with_backlog;
 use crate::agent::{Client, Node};
 pub use crate::agent::{ExtendedStatus, Observed, Stamped, Status};
 #[cfg(feature = "control")]
@@ -105,7 +107,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// The time from the start of a shutdown after which it drops the unsent messages of topics.
 const TOPICS_DEADLINE: Duration = Duration::from_secs(20);
-/// How long a shutdown waits for the cache of the maps. Topics get at least this time, even after a long handover.
+/// Topics get at least this time, even after a long handover.
 const FLUSH_RESERVE: Duration = Duration::from_secs(2);
 /// The shortest shutdown of a publisher. A subscription may still be on its way to this board.
 const LINGER: Duration = Duration::from_millis(300);
@@ -357,6 +359,7 @@ impl Mesh {
         let deadline = Instant::now() + TOPICS_DEADLINE;
         let topics = &self.client.application.topics;
         topics.freeze_profile();
+        self.messaging.prepare_stop().await;
 
         #[cfg(feature = "net")]
         self.stop_services().await;
@@ -367,12 +370,7 @@ impl Mesh {
             linger.await;
         }
         let deadline = deadline.max(Instant::now() + FLUSH_RESERVE);
-        let (is_flushed, _is_saved) = tokio::join!(
-            topics.flush(deadline),
-            tokio::time::timeout(FLUSH_RESERVE, self.messaging.maps.flush()),
-        );
-
-        if !is_flushed {
+        if !topics.flush(deadline).await {
             tracing::warn!("not every subscriber has confirmed the last messages on topics");
         }
     }
@@ -445,6 +443,11 @@ impl Mesh {
         MeshError::Left
     }
 
+    #[cfg(test)]
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Stops everything at once, as a kill does for a process.
     fn crash(&mut self) {
         self.alive = None;
@@ -469,6 +472,7 @@ impl Mesh {
         let client = node.client().in_terms(Terms::METHODS);
         let (members, members_task) = members::keep(client.clone());
         let messaging = Messaging::new(client.clone(), node.id(), &home, builder.leader_lease());
+        messaging.resume_queues();
         #[cfg(feature = "control")]
         let control = Control::start(&Home::at(&home), node.client()).inspect_err(|error| {
             tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");

@@ -7,7 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ResolvedView;
 use hedgerow_core::interface::topics::TopicEffect;
 use hedgerow_core::node::Node;
-use hedgerow_core::wire::WIRE_TOPICS;
+use hedgerow_core::wire::{WIRE_MAP_LOG, WIRE_TOPICS};
 use tokio::sync::watch;
 
 use super::topics::Topics;
@@ -31,6 +31,8 @@ pub(crate) struct Board {
     pub(crate) is_up: bool,
     /// Its release has no streams and calls.
     pub(crate) is_outdated: bool,
+    /// Its release cannot list or watch maps over a stream.
+    pub(crate) lacks_watch_streams: bool,
 }
 
 /// The driver's end. Dropping it ends all subscriptions.
@@ -70,9 +72,11 @@ impl Feed {
             for (id, member) in node.members().iter() {
                 let (board, labels) = (boards.entry(*id).or_default(), member.record.labels.iter());
                 let labels = labels.map(|(key, value)| (key.to_string(), value.to_string()));
+                let (_, wire) = member.record.board.wire;
                 is_changed |= replace(&mut board.labels, labels.collect())
                     | replace(&mut board.is_up, node.members().is_up(id))
-                    | replace(&mut board.is_outdated, member.record.board.wire.1 < WIRE_TOPICS);
+                    | replace(&mut board.is_outdated, wire < WIRE_TOPICS)
+                    | replace(&mut board.lacks_watch_streams, wire < WIRE_MAP_LOG);
             }
             is_changed
         });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::words::{Explain as _, Terms};
@@ -22,6 +23,7 @@ use crate::board::home::HomeLock;
 /// A handle to a running node that can be cloned and shared.
 #[derive(Clone, Debug)]
 pub struct Client {
+    pub(super) id: NodeId,
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) remote: mpsc::Sender<super::remote::Call>,
     pub(super) terms: &'static Terms,

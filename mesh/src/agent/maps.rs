@@ -1,84 +1,47 @@
-//! The built-in service that holds all maps and leaderships of a mesh, and its protocol. `docs/design/maps.md` has the rules.
+//! The built-in service that holds all maps and leaderships of a mesh. Its rules are in `hedgerow_messaging::maps`.
 
 #[cfg(feature = "net")]
 mod declare;
 #[cfg(feature = "net")]
-mod service;
+mod legacy;
 #[cfg(feature = "net")]
-mod table;
+mod logged_disk;
+#[cfg(feature = "net")]
+mod service;
 
+use std::io;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use hedgerow_messaging::frames::{MESSAGE_BYTES_MAX, decode_message, encode_message};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub(crate) const SERVICE: &str = hedgerow_core::service::spec::MAPS_SERVICE;
-/// The name of its calls. A board that needs the service has this key in its metadata.
+/// The name of its calls and its watch streams. A board that needs the service has this key in its metadata.
 pub(crate) const NAME: &str = ".maps";
-pub(crate) const KEY_BYTES_MAX: usize = 256;
-pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
-/// All maps together. Each commit reads them once.
-pub(crate) const BYTES_MAX: usize = 8 << 20;
-/// What an entry counts beside its name, key and value.
-pub(crate) const ENTRY_BYTES: usize = 96;
-/// The distance between the oldest and the newest open write of one process.
-pub(crate) const OPEN_WRITES_MAX: u64 = 256;
-/// How long the service waits for a change before it answers.
-pub(crate) const POLL_TIME: Duration = Duration::from_secs(5);
+/// An idle watch stream gets an empty update this often.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The name of a map, and a key in it.
-pub(crate) type Key = (String, String);
-
-/// The content of a key. The default stands for an absent key.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Versioned {
-    pub(crate) version: u64,
-    pub(crate) json: Option<String>,
+/// Writes one message of a watch stream, behind its length.
+pub(crate) async fn write_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    let body = encode_message(message);
+    stream.write_all(&[&(body.len() as u32).to_le_bytes()[..], &body].concat()).await?;
+    stream.flush().await
 }
 
-/// Each request can be repeated.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Request {
-    /// With `unless`, it first waits for another version than that.
-    Get {
-        key: Key,
-        unless: Option<u64>,
-    },
-    Write {
-        id: WriteId,
-        key: Key,
-        json: Option<String>,
-        expected: Option<u64>,
-    },
-    /// Begins a leadership. If another candidate leads, it waits for the end of that, and answers `Conflict`.
-    Acquire {
-        name: String,
-        candidate: u64,
-        lease_ms: u32,
-    },
-    Renew {
-        name: String,
-        epoch: u64,
-    },
-    Release {
-        name: String,
-        candidate: u64,
-    },
-}
+pub(crate) async fn read_message<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
+    let length = stream.read_u32_le().await? as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct WriteId {
-    /// A random number for each start of a board.
-    pub(crate) process: u64,
-    pub(crate) number: u64,
-    /// The process waits for no write below this number.
-    pub(crate) oldest: u64,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Response {
-    Value(Versioned),
-    /// With the new version, or the epoch.
-    Done(u64),
-    Conflict,
-    Full,
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await?;
+    decode_message(&body).ok_or(io::ErrorKind::InvalidData.into())
 }

@@ -145,7 +145,7 @@ impl Diagnosis {
     }
 
     /// Adds an entry, or its instances to the entry with the same code and subject.
-    fn add(&mut self, is_problem: bool, new: MeshProblem) {
+    pub(super) fn add(&mut self, is_problem: bool, new: MeshProblem) {
         let list = if is_problem { &mut self.problems } else { &mut self.notices };
         match list.iter_mut().find(|it| it.code == new.code && it.subject == new.subject) {
             Some(known) => {

@@ -320,6 +320,8 @@ async fn leave(
     if force {
         // It does not matter if a service has no standby: the operator wants to leave by force.
         board.node.hand_over(HAND_OVER_MAX).await;
+    } else {
+        board.node.check_outboxes_are_empty().await?;
     }
     done(ask(&board, Command::Leave { force }).await?)
 }

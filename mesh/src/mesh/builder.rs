@@ -180,6 +180,13 @@ impl Builder {
         self
     }
 
+    /// Uses the preset `auto` in place of a [`LeasePreset`]: leases of at most 5 s, which shrink where the boards measure short
+    /// delays. On a quiet LAN, a standby takes over in less than a second. The `hedgerow` program has this preset by default.
+    pub fn auto_leases(mut self) -> Self {
+        self.preset = Some(Preset::AUTO);
+        self
+    }
+
     /// How many heavy services this board runs at once: one with [`Class::Low`], two with [`Class::Med`], four with
     /// [`Class::Hi`]. The default depends on the memory and the cores of the computer.
     pub fn class(mut self, class: Class) -> Self {
@@ -259,9 +266,8 @@ impl Builder {
         self
     }
 
-    /// A leader should outlast a takeover of the service that renews its lease, also one with an election.
     pub(super) fn leader_lease(&self) -> Duration {
-        2 * self.preset.unwrap_or(Preset::WAN).lease + Duration::from_secs(2)
+        super::messaging::leader_lease(self.preset.unwrap_or(Preset::WAN))
     }
 
     /// Waits that long for the folder, because another node in this process may still release it.

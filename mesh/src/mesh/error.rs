@@ -104,7 +104,7 @@ pub enum MeshError {
     #[error("{0}")]
     Limit(super::Limit),
     /// A value cannot be written as JSON, or has another type than its reader expects.
-    #[error("{0}; all boards need types with the same JSON form")]
+    #[error("{0}; values travel as JSON, and all boards need types with the same JSON form")]
     Json(String),
     /// The request has had no effect, so it is safe to try again.
     #[error("{0}")]
@@ -135,10 +135,12 @@ pub enum RefusalCode {
     StandbyUnable,
     /// `other-settings`: the mesh has other settings for the service, and this board cannot change them.
     OtherSettings,
+    /// `update-first`: a board has an older release that cannot do this.
+    UpdateFirst,
 }
 
 impl RefusalCode {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::NotFound,
         Self::NotServing,
         Self::NoMaster,
@@ -146,6 +148,7 @@ impl RefusalCode {
         Self::NotReady,
         Self::StandbyUnable,
         Self::OtherSettings,
+        Self::UpdateFirst,
     ];
 
     fn name(self) -> &'static str {
@@ -157,6 +160,7 @@ impl RefusalCode {
             Self::NotReady => "not-ready",
             Self::StandbyUnable => "standby-unable",
             Self::OtherSettings => "other-settings",
+            Self::UpdateFirst => "update-first",
         }
     }
 

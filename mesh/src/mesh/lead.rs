@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::machine::Time;
+use hedgerow_messaging::maps::{LEASE_MAX, Lease, POLL_TIME, Request, Response};
 use hedgerow_sys::clock::now_ns;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -11,38 +12,50 @@ use tokio::time::{sleep, timeout};
 
 use super::admission::unless_refused;
 use super::limit::checked_name;
-use super::map::Session;
-use super::{Limit, Mesh, MeshError, Messaging, random_id};
-use crate::agent::maps::{POLL_TIME, Request, Response};
+use super::map::{Session, TIMEOUT, unexpected};
+use super::{Limit, Mesh, MeshError, Messaging, NodeId, random_id};
 
-/// A lease is renewed after this part of it. A leader also stops that much early, for the drift of clocks and its last steps.
-const LEASE_PARTS: u32 = 10;
 /// The timers of tokio do not count the time in suspend, so the lease is read this often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// At a shutdown, a fenced leader has this long for its last step, unless the application drops it earlier.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 
 /// The right to act as the only leader of a name; see [`Mesh::lead`]. Dropping it lets the next candidate lead.
 #[derive(Debug)]
 pub struct Leader {
     epoch: u64,
-    until: watch::Receiver<Time>,
+    lease: watch::Receiver<Lease>,
     task: JoinHandle<()>,
+}
+
+/// Who leads a name; see [`Mesh::leader`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Leadership {
+    /// The board of the leader. None if the maps ran on release 0.4.0 at its election.
+    pub board: Option<NodeId>,
+    /// The same as its [`Leader::epoch`].
+    pub epoch: u64,
 }
 
 struct Candidate {
     session: Arc<Session>,
     name: String,
     id: u64,
-    lease: Duration,
-    until: watch::Sender<Time>,
+    lease: watch::Sender<Lease>,
 }
 
 impl Mesh {
     /// Waits until this call is the only leader of a name in the mesh. There is no time limit. Each board that could do the
-    /// work calls it. It needs what a [map](Mesh::map) needs, so also three boards to outlive the loss of one.
+    /// work calls it. It needs what a [map](Mesh::map) needs, so also three boards, or two and a witness, to
+    /// outlive the loss of one.
     ///
-    /// If the leader dies or is cut off, another one follows after its lease: 12 s, or 5 s with
-    /// [`LeasePreset::Lan`](super::LeasePreset::Lan). If that board also ran the maps, their takeover comes first: about 6 s more.
+    /// If the leader dies or is cut off, another one follows after its lease: 12 s, 5 s with
+    /// [`LeasePreset::Lan`](super::LeasePreset::Lan), or 1.8 s with [`auto_leases`](super::Builder::auto_leases). If that board
+    /// also ran the maps, their takeover comes first. [`Mesh::shutdown`] fences the leaders of its board, and lets the next ones
+    /// begin 0.2 s later.
+    ///
     /// Nothing stops the code of a former leader. So pass
     /// [`Leader::epoch`] to what you control, or use a hosted service.
     ///
@@ -64,20 +77,39 @@ impl Mesh {
     pub async fn lead(&self, name: &str) -> Result<Leader, MeshError> {
         self.messaging.lead(name, self.messaging.leader_lease).await
     }
+
+    /// The leader of a name at one moment during the call, if it has one. A leader that has died counts until its lease ends.
+    ///
+    /// # Errors
+    /// [`MeshError::InvalidName`], [`MeshError::NotDelivered`] after 20 s, or
+    /// [`RefusalCode::UpdateFirst`](super::RefusalCode::UpdateFirst).
+    pub async fn leader(&self, name: &str) -> Result<Option<Leadership>, MeshError> {
+        self.messaging.leader(name).await
+    }
 }
 
 impl Messaging {
     pub(super) async fn lead(&self, name: &str, lease: Duration) -> Result<Leader, MeshError> {
         let name = checked_name(name)?.to_owned();
-        let session = self.maps.clone();
-        let (sender, until) = watch::channel(Time(0));
-        let candidate = Candidate { session, name, id: random_id(), lease, until: sender };
+        // The service counts whole milliseconds.
+        let lease = Duration::from_millis(lease.min(LEASE_MAX).as_millis() as u64);
+        let (sender, lease) = watch::channel(Lease::new(lease));
+        let candidate =
+            Candidate { session: self.maps.clone(), name, id: random_id(), lease: sender };
 
         let (elected, election) = oneshot::channel();
-        let task = self.client.spawn(candidate.run(elected));
+        let task = self.client.spawn(candidate.run(elected, self.is_stopping.subscribe()));
         let outcome = async { election.await.map_err(|_| MeshError::Gone)? };
         let epoch = unless_refused(&self.client, outcome).await?;
-        Ok(Leader { epoch, until, task })
+        Ok(Leader { epoch, lease, task })
+    }
+
+    pub(super) async fn leader(&self, name: &str) -> Result<Option<Leadership>, MeshError> {
+        let request = Request::Leader { name: checked_name(name)?.to_owned() };
+        match self.maps.ask(&request, TIMEOUT).await.map_err(MeshError::without_effect)? {
+            Response::Leader(found) => Ok(found.map(|(epoch, board)| Leadership { board, epoch })),
+            other => Err(unexpected(&other)),
+        }
     }
 }
 
@@ -90,28 +122,33 @@ impl Leader {
     /// For how long it is certain that no other leader exists. Once it is zero, it stays zero.
     pub fn time_left(&self) -> Duration {
         // The task ends with the leadership, and with the board.
-        let has_ended = self.until.has_changed().is_err();
-        if has_ended { Duration::ZERO } else { self.until.borrow().since(Time(now_ns())) }
+        let has_ended = self.lease.has_changed().is_err();
+        if has_ended { Duration::ZERO } else { self.lease.borrow().time_left(now()) }
     }
 
     /// Resolves when this leader must stop.
     pub async fn fenced(&self) {
-        let mut until = self.until.clone();
+        let mut lease = self.lease.clone();
         while let Some(left) = Some(self.time_left()).filter(|left| !left.is_zero()) {
-            let _ = timeout(left.min(CHECK_INTERVAL), until.changed()).await;
+            let _ = timeout(left.min(CHECK_INTERVAL), lease.changed()).await;
         }
     }
 
     /// As dropping it, but waits up to 2 s until the mesh knows.
     pub async fn resign(self) {
-        drop(self.until);
+        drop(self.lease);
         let _ = self.task.await;
     }
 }
 
 impl Candidate {
-    /// Acquires the lease and renews it. Releases it when the application drops the [`Leader`], or stops waiting.
-    async fn run(self, elected: oneshot::Sender<Result<u64, MeshError>>) {
+    /// Acquires the lease and renews it. Releases it when the application drops the [`Leader`], or stops waiting,
+    /// and when the board stops.
+    async fn run(
+        self,
+        elected: oneshot::Sender<Result<u64, MeshError>>,
+        mut is_stopping: watch::Receiver<bool>,
+    ) {
         let lead = async {
             let acquired = self.acquire().await;
             let epoch = acquired.as_ref().ok().copied();
@@ -121,10 +158,14 @@ impl Candidate {
             }
         };
         tokio::select! {
+            biased;
+            true = async { is_stopping.wait_for(|is_stopping| *is_stopping).await.is_ok() } => {}
             // A fenced leader may still act for a moment, so its lease is left to expire.
             () = lead => return,
-            () = self.until.closed() => {}
+            () = self.lease.closed() => {}
         }
+        self.lease.send_modify(Lease::end);
+        let _ = timeout(SHUTDOWN_GRACE, self.lease.closed()).await;
 
         let release = Request::Release { name: self.name, candidate: self.id };
         let _ = self.session.ask(&release, RELEASE_TIMEOUT).await;
@@ -132,17 +173,18 @@ impl Candidate {
 
     /// Waits until this candidate leads. Returns its epoch.
     async fn acquire(&self) -> Result<u64, MeshError> {
-        let lease_ms = self.lease.as_millis() as u32;
+        let length = self.lease.borrow().length();
+        let lease_ms = length.as_millis() as u32;
         let request = Request::Acquire { name: self.name.clone(), candidate: self.id, lease_ms };
         let mut has_warned = false;
 
         loop {
-            let sent = Time(now_ns());
-            match self.session.ask(&request, POLL_TIME + self.lease).await {
-                // The lease counts from `sent`. A late answer leaves too little of it, so the request is repeated.
-                Ok(Response::Done(epoch)) if Time(now_ns()).since(sent) < self.lease / 3 => {
-                    self.until.send_replace(self.end_of_lease(sent));
-                    return Ok(epoch);
+            let sent = now();
+            match self.session.ask(&request, POLL_TIME + length).await {
+                Ok(Response::Done(epoch)) => {
+                    if self.lease.send_if_modified(|lease| lease.on_granted(sent, now())) {
+                        return Ok(epoch);
+                    }
                 }
                 Ok(other) => Limit::Leaderships.check(other != Response::Full)?,
                 Err(error @ (MeshError::Gone | MeshError::Json(_))) => return Err(error),
@@ -158,33 +200,21 @@ impl Candidate {
     async fn renew(&self, epoch: u64) {
         let request = Request::Renew { name: self.name.clone(), epoch };
         loop {
-            let sent = Time(now_ns());
-            let pause = sleep(self.lease / LEASE_PARTS);
-            let left = self.until.borrow().since(sent);
-            let response = self.session.ask(&request, left).await;
+            let (sent, lease) = (now(), *self.lease.borrow());
+            let pause = sleep(lease.renewal_interval());
+            let response = self.session.ask(&request, lease.time_left(sent)).await;
 
-            let is_renewed = matches!(response, Ok(Response::Done(_)));
-            if !is_renewed || !self.extend(sent) {
+            // The lock of the channel makes sure that no reader has seen the end of the lease.
+            let is_renewed = matches!(response, Ok(Response::Done(_)))
+                && self.lease.send_if_modified(|lease| lease.on_renewed(sent, now()));
+            if !is_renewed {
                 return;
             }
             pause.await;
         }
     }
+}
 
-    /// Extends the lease for a renewal that left at `sent`. Returns false if the lease has ended meanwhile.
-    fn extend(&self, sent: Time) -> bool {
-        // The lock makes sure that no reader has seen the end of the lease.
-        self.until.send_if_modified(|until| {
-            let is_in_time = Time(now_ns()) < *until;
-            if is_in_time {
-                *until = self.end_of_lease(sent);
-            }
-            is_in_time
-        })
-    }
-
-    /// The service counts the lease from a later moment than `sent`.
-    fn end_of_lease(&self, sent: Time) -> Time {
-        sent + (self.lease - self.lease / LEASE_PARTS)
-    }
+fn now() -> Time {
+    Time(now_ns())
 }

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use hedgerow_messaging::{exact, maps};
 use hedgerow_network::publish::named::CALL_BYTES_MAX;
 use serde::Serialize;
 
 use super::MeshError;
-use crate::agent::maps;
 
 /// The limit that a call has met; see [`MeshError::Limit`]. Values count with the length of their JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ pub enum Limit {
     KeyBytes,
     /// A value in a map, or a message in a queue, has 64 KiB.
     ValueBytes,
-    /// All maps of a mesh have 8 MiB. Each entry counts 96 bytes more.
+    /// All maps of a mesh have 256 MiB, or 8 MiB while a board has release 0.4.0. Each entry counts 96 bytes more.
     MapBytes,
     /// A mesh has 4,096 leaderships at once.
     Leaderships,
@@ -30,6 +30,10 @@ pub enum Limit {
     Queues,
     /// The outbox of a queue has 64 MiB, or its [capacity](super::Queue::set_capacity).
     OutboxBytes,
+    /// A transaction has 128 conditions and changes.
+    TransactionKeys,
+    /// A board has 65,536 watches and lists at once.
+    Watches,
 }
 
 pub(super) const META_BYTES_MAX: usize = 4 << 10;
@@ -55,9 +59,7 @@ impl fmt::Display for Limit {
             }
             Self::KeyBytes => "a key has at most 256 bytes: use a shorter one",
             Self::ValueBytes => "a value has at most 64 KiB as JSON: split it, or use a stream",
-            Self::MapBytes => {
-                "the maps of this mesh are full, with 8 MiB: remove keys, or use a hosted service"
-            }
+            Self::MapBytes => "the maps of this mesh are full: remove keys, or let them expire",
             Self::Leaderships => "this mesh has 4,096 leaderships: end one first",
             Self::Queues => {
                 "a board uses at most 32 queues: send several kinds of messages through one"
@@ -65,6 +67,10 @@ impl fmt::Display for Limit {
             Self::OutboxBytes => {
                 "the outbox is full: start a receiver, or raise the capacity of the queue"
             }
+            Self::TransactionKeys => {
+                "a transaction has at most 128 conditions and changes: split it"
+            }
+            Self::Watches => "a board has at most 65,536 watches at once: watch a prefix instead",
         })
     }
 }
@@ -79,11 +85,11 @@ pub(super) fn checked_name(name: &str) -> Result<&str, MeshError> {
 }
 
 pub(super) fn call_json(value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, MeshError> {
-    let json = serde_json::to_vec(value).map_err(MeshError::json)?;
+    let json = exact::to_json(value).map_err(MeshError::json)?.into_bytes();
     Limit::CallBytes.check(json.len() <= CALL_BYTES_MAX).map(|()| json)
 }
 
 pub(super) fn value_json(value: &impl Serialize) -> Result<String, MeshError> {
-    let json = serde_json::to_string(value).map_err(MeshError::json)?;
+    let json = exact::to_json(value).map_err(MeshError::json)?;
     Limit::ValueBytes.check(json.len() <= maps::VALUE_BYTES_MAX).map(|()| json)
 }

@@ -2,23 +2,26 @@
 
 mod cache;
 mod session;
+mod transaction;
+mod watch;
+mod watcher;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream, StreamExt as _};
+use hedgerow_messaging::maps::{KEY_BYTES_MAX, Key, Versioned};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) use self::session::Session;
-use super::limit::{checked_name, value_json};
+pub(super) use self::session::{Session, unexpected};
+pub use self::transaction::Transaction;
+use super::limit::checked_name;
 use super::{Limit, Mesh, MeshError, Messaging};
-use crate::agent::maps::{KEY_BYTES_MAX, Key, POLL_TIME, Versioned};
 
 /// Longer than a takeover with an election.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time without an answer, the last known value is returned.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
@@ -27,6 +30,7 @@ pub struct Map<T> {
     session: Arc<Session>,
     name: String,
     timeout: Duration,
+    ttl: Option<Duration>,
     of: PhantomData<fn(T) -> T>,
 }
 
@@ -42,18 +46,11 @@ pub struct Entry<T> {
     pub is_stale: bool,
 }
 
-/// What a watcher has returned last.
-#[derive(Clone, Copy, PartialEq)]
-struct Seen {
-    version: u64,
-    is_stale: bool,
-}
-
 impl Mesh {
     /// A map that all boards share, for settings and other small values. Each call takes effect at one moment between its
-    /// start and its end. A write returns when two boards have it on their disks, unless the mesh has only one. So
-    /// it takes three boards to continue after the loss of any one. A new mesh needs some seconds for that:
-    /// wait until [`Mesh::status`] says `seen.survives == Some(true)`.
+    /// start and its end. A write returns when the board that runs the maps and its standby have it on their disks. While no
+    /// standby is ready, one disk is enough. Three boards, or two and a witness, continue after the loss of any one. A new mesh
+    /// needs some seconds for that: wait until [`Mesh::status`] says `seen.survives == Some(true)`.
     ///
     /// The service `hedgerow-maps` holds all maps. It starts at the first use, if a board with an operator's key is up then.
     ///
@@ -79,7 +76,7 @@ impl Mesh {
 impl Messaging {
     pub(super) fn map<T>(&self, name: &str) -> Result<Map<T>, MeshError> {
         let name = checked_name(name)?.to_owned();
-        Ok(Map { session: self.maps.clone(), name, timeout: TIMEOUT, of: PhantomData })
+        Ok(Map { session: self.maps.clone(), name, timeout: TIMEOUT, ttl: None, of: PhantomData })
     }
 }
 
@@ -90,12 +87,22 @@ impl<T> Map<T> {
         Self { timeout, ..self }
     }
 
+    /// Lets each value that is written through this handle expire after `ttl`. A later write of the key sets a new time, or
+    /// none. So a board can announce itself by a write every few seconds.
+    ///
+    /// A key never expires early, whatever the clocks say. The time in which the maps do not run does not count, and each
+    /// takeover may add up to a minute.
+    #[must_use]
+    pub fn expiring(self, ttl: Duration) -> Self {
+        Self { ttl: Some(ttl), ..self }
+    }
+
     /// Removes a key.
     ///
     /// # Errors
     /// As [`Map::put`].
     pub async fn remove(&self, key: &str) -> Result<(), MeshError> {
-        self.session.write(self.key(key)?, None, None, self.timeout).await.map(drop)
+        self.transaction().remove(key).commit().await.map(drop)
     }
 
     fn key(&self, key: &str) -> Result<Key, MeshError> {
@@ -109,10 +116,9 @@ impl<T: Serialize> Map<T> {
     ///
     /// # Errors
     /// After [`MeshError::OutcomeUnknown`] or [`MeshError::Gone`], the write may still take effect. After
-    /// [`MeshError::NotDelivered`] or [`MeshError::Limit`], nothing is written.
+    /// any other error, nothing is written. [`MeshError::Json`] refuses a value that would not arrive exactly, such as NaN.
     pub async fn put(&self, key: &str, value: &T) -> Result<(), MeshError> {
-        let key = self.key(key)?;
-        self.session.write(key, Some(value_json(value)?), None, self.timeout).await.map(drop)
+        self.transaction().put(key, value).commit().await.map(drop)
     }
 
     /// Sets a value if the key still has this [version](Entry::version). Returns whether it had.
@@ -125,8 +131,7 @@ impl<T: Serialize> Map<T> {
         version: u64,
         value: &T,
     ) -> Result<bool, MeshError> {
-        let key = self.key(key)?;
-        self.session.write(key, Some(value_json(value)?), Some(version), self.timeout).await
+        Ok(self.transaction().expect(key, version).put(key, value).commit().await?.is_some())
     }
 }
 
@@ -145,61 +150,14 @@ impl<T: DeserializeOwned> Map<T> {
     /// # Errors
     /// As [`Map::get`], if this board has never read or written the key.
     pub async fn get_or_stale(&self, key: &str) -> Result<Entry<T>, MeshError> {
-        let (found, is_stale) = self.read_or_stale(key, None).await?;
-        entry(&found, is_stale)
-    }
+        let (key, cache) = (self.key(key)?, self.session.cache().await);
+        // Only a caller that can get a stale value instead gives up early.
+        let timeout = cache.get(&key).map_or(self.timeout, |_| self.timeout.min(STALE_AFTER));
 
-    /// Returns what [`Map::get_or_stale`] does, now and after each change. It may skip values that are replaced quickly.
-    /// Within 7 s without an answer, the last value comes again as stale. The stream ends when this board stops.
-    ///
-    /// An item is an error if the value is no `T`, or if the key is too long.
-    pub fn watch(&self, key: &str) -> BoxStream<'static, Result<Entry<T>, MeshError>>
-    where
-        T: Send + 'static,
-    {
-        if let Err(error) = self.key(key) {
-            return stream::iter([Err(error)]).boxed();
-        }
-
-        let start = (self.clone().timeout(TIMEOUT), key.to_owned(), None::<Seen>);
-        let changes = stream::unfold(start, async |(map, key, last)| {
-            loop {
-                match map.read_or_stale(&key, last).await {
-                    Ok((found, is_stale)) => {
-                        let seen = Some(Seen { version: found.version, is_stale });
-                        if seen != last {
-                            return Some((entry(&found, is_stale), (map, key, seen)));
-                        }
-                    }
-                    Err(MeshError::Gone) => return None,
-                    Err(_) => tokio::time::sleep(STALE_AFTER).await,
-                }
-            }
-        });
-        changes.boxed()
-    }
-
-    /// The content of a key, and whether it is stale. `last` is what the caller has.
-    async fn read_or_stale(
-        &self,
-        key: &str,
-        last: Option<Seen>,
-    ) -> Result<(Versioned, bool), MeshError> {
-        let key = self.key(key)?;
-        let cache = self.session.cache().await;
-
-        let (unless, timeout) = match last {
-            // The service waits for another version before it answers.
-            Some(Seen { version, is_stale: false }) => (Some(version), STALE_AFTER + POLL_TIME),
-            // Only a caller that can get a stale value instead gives up early.
-            None if cache.get(&key).is_some() => (None, self.timeout.min(STALE_AFTER)),
-            _ => (None, self.timeout),
-        };
-
-        match self.session.read(&key, unless, timeout).await {
-            Ok(found) => Ok((found, false)),
+        match self.session.read(&key, None, timeout).await {
+            Ok(found) => entry(&found, false),
             Err(MeshError::Gone) => Err(MeshError::Gone),
-            Err(error) => cache.get(&key).map(|cached| (cached, true)).ok_or(error),
+            Err(error) => entry(&cache.get(&key).ok_or(error)?, true),
         }
     }
 }

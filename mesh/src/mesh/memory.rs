@@ -45,7 +45,8 @@ pub struct Meshes {
 #[must_use = "nothing happens before start()"]
 pub struct MeshesBuilder {
     boards: Vec<Board>,
-    preset: LeasePreset,
+    /// None: `auto`.
+    preset: Option<LeasePreset>,
     seed: u64,
     #[cfg(feature = "net")]
     policies: crate::agent::services::Policies,
@@ -91,7 +92,13 @@ impl MeshesBuilder {
     /// How long leases last on all boards. The default is [`LeasePreset::Lan`]. Tests that share a busy computer need
     /// longer ones.
     pub fn leases(mut self, preset: LeasePreset) -> Self {
-        self.preset = preset;
+        self.preset = Some(preset);
+        self
+    }
+
+    /// Gives all boards the [preset `auto`](super::Builder::auto_leases).
+    pub fn auto_leases(mut self) -> Self {
+        self.preset = None;
         self
     }
 
@@ -170,7 +177,7 @@ impl Meshes {
         let boards = vec![Board::default(); n.clamp(1, BOARDS_MAX)];
         MeshesBuilder {
             boards,
-            preset: LeasePreset::Lan,
+            preset: Some(LeasePreset::Lan),
             seed: 0,
             #[cfg(feature = "net")]
             policies: Default::default(),
@@ -280,11 +287,14 @@ impl Meshes {
         let mut builder = builder.danger_keep_program_past_lease().updates();
         #[cfg(feature = "net")]
         builder.policies.clone_from(&self.settings.policies);
+        let builder = match self.settings.preset {
+            Some(preset) => builder.leases(preset),
+            None => builder.auto_leases(),
+        };
         builder
             .name(&format!("board-{i}"))
             .data_dir(self.home(i))
             .listen(&self.addresses[i])
-            .leases(self.settings.preset)
             .class(Class::Hi)
     }
 }

@@ -108,6 +108,7 @@ impl Mesh {
     /// # Errors
     /// The mesh needs this board, and the message says why.
     pub async fn leave(&self) -> Result<(), MeshError> {
+        self.client.check_outboxes_are_empty().await.map_err(crate::agent::AskError::Refused)?;
         self.client.answer(Command::Leave { force: false }).await?;
         Ok(())
     }

@@ -1,29 +1,25 @@
 //! Queues: messages that stay on the disk of their sender until a receiver has acknowledged them.
 
 mod ids;
-pub(crate) mod outbox;
 mod sender;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::marker::PhantomData;
-use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
-use std::{fmt, fs, io};
 
 use futures::StreamExt as _;
+use hedgerow_messaging::queues::Record;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::outbox::{Outbox, Record};
 use self::sender::Sender;
 use super::limit::{QUEUES_MAX, checked_name, value_json};
 use super::{Limit, Mesh, MeshError, Messaging, NodeId, Requests, Responder};
+use crate::agent::backlogs::QUEUES as PREFIX;
 use crate::board::home::HOSTED;
-
-/// The folder of the outboxes, and the start of the name by which a receiver is found and called.
-const PREFIX: &str = ".queues";
 
 /// The queues that this board has used since its start.
 #[derive(Debug, Default)]
@@ -59,11 +55,13 @@ pub struct Message<T> {
     pub id: u64,
     /// The value, or why it is no `T`.
     pub value: Result<T, String>,
+    /// The message as it was sent. Keep it if `value` is an error, because [`Batch::ack`] deletes the only other copy.
+    pub json: String,
 }
 
 impl Mesh {
     /// A queue by its name. Messages wait in an outbox on the disk of their sender, through outages and restarts. Each
-    /// arrives at least once, in the order of its sender. Call this after each start: it resumes the outbox.
+    /// arrives at least once, in the order of its sender.
     ///
     /// ```no_run
     /// # async fn example(sensor: hedgerow::Mesh, gateway: hedgerow::Mesh) -> anyhow::Result<()> {
@@ -101,28 +99,13 @@ impl Messaging {
     }
 }
 
-/// The outboxes in this data folder that have unsent messages. No board may run with that folder.
-///
-/// # Errors
-/// An outbox cannot be read.
-#[doc(hidden)]
-pub fn outboxes_with_backlog(home: &Path) -> io::Result<Vec<PathBuf>> {
-    let outboxes = outbox::unless_missing(fs::read_dir(home.join(HOSTED).join(PREFIX)))?;
-    let mut found = Vec::new();
-    for entry in outboxes.into_iter().flatten() {
-        let folder = entry?.path();
-        if Outbox::open(folder.clone())?.pending_bytes() > 0 {
-            found.push(folder);
-        }
-    }
-    Ok(found)
-}
-
 impl<T: Serialize> Queue<T> {
-    /// Puts a message into the outbox. When this returns, the message survives a power cut. It needs no network.
+    /// Puts a message into the outbox. When this returns, the message survives a power cut. It needs no network. Calls at
+    /// the same time share one sync of the disk.
     ///
     /// # Errors
-    /// [`Limit::OutboxBytes`] or [`Limit::ValueBytes`]: nothing is stored. [`MeshError::Home`]: the disk fails, and the
+    /// [`Limit::OutboxBytes`], [`Limit::ValueBytes`] or [`MeshError::Json`]: nothing is stored.
+    /// [`MeshError::Home`]: the disk fails, and the
     /// message may still arrive.
     pub async fn send(&self, message: &T) -> Result<(), MeshError> {
         self.send_all(std::slice::from_ref(message)).await
@@ -208,7 +191,7 @@ impl<T: DeserializeOwned> futures::Stream for Receiver<T> {
 }
 
 fn decode<T: DeserializeOwned>((id, json): Record) -> Message<T> {
-    Message { id, value: serde_json::from_str(&json).map_err(|error| error.to_string()) }
+    Message { id, value: serde_json::from_str(&json).map_err(|error| error.to_string()), json }
 }
 
 impl<T> Drop for Receiver<T> {
@@ -259,7 +242,8 @@ mod tests {
         // The name of this segment stands for the later time from which the sensor goes back.
         let folder = meshes[1].home.join(HOSTED).join(PREFIX).join("q");
         fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join((2 * outbox::id_of_clock()).to_string()), "").unwrap();
+        fs::write(folder.join((2_000_000 * hedgerow_sys::clock::unix_now()).to_string()), "")
+            .unwrap();
         let before = next_id(&meshes[1]).await;
 
         meshes.restart(1).await.unwrap();

@@ -133,6 +133,15 @@ async fn ended(client: &Client, instance: Option<&ResolvedView>) {
     }
 }
 
+/// Waits until a service does not run on this board any more, or the board is down.
+pub(super) async fn moved_from(client: &Client, service: &str, board: NodeId) {
+    let is_there = |it: &&ResolvedView| it.node == board && is_called(it, service);
+    let instance = client.application.running.borrow().iter().find(is_there).cloned();
+    if instance.is_some() {
+        ended(client, instance.as_ref()).await;
+    }
+}
+
 /// Whether a name such as `web` or `web.2` means this instance.
 fn is_called(instance: &ResolvedView, name: &str) -> bool {
     let rest = name.strip_prefix(service_of(&instance.service, instance.ordinal));

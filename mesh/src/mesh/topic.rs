@@ -122,9 +122,9 @@ impl<T: Serialize> Topic<T> {
     }
 
     fn encode(message: &T) -> Result<Blob<PUBLICATION_BYTES_MAX>, PublishError> {
-        let body =
-            serde_json::to_vec(message).map_err(|error| PublishError::Encode(error.to_string()))?;
-        Blob::try_from(body)
+        let body = hedgerow_messaging::exact::to_json(message)
+            .map_err(|error| PublishError::Encode(error.to_string()))?;
+        Blob::try_from(body.into_bytes())
             .map_err(|over| PublishError::TooLarge { bytes: over.len, max: PUBLICATION_BYTES_MAX })
     }
 }

@@ -24,6 +24,7 @@ use std::{fmt, fs};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::spec::{Commit, OnIsolation, Replicate, Restart, ServiceSpec};
 use hedgerow_core::trust::record::Name;
+use hedgerow_files::embedded::Files;
 
 pub(crate) use self::live::{End, Live, Start};
 use super::workers::locked;
@@ -66,6 +67,8 @@ pub(crate) enum Overrun {
     Abort,
     /// The program continues, and the service may too: two copies may run.
     Continue,
+    /// The service has stopped answering by itself.
+    Harmless,
 }
 
 /// The services that this program can host. Cheap to clone.
@@ -84,15 +87,23 @@ struct Shared {
 
 type Restore = dyn Fn(&Restored) -> Result<Arc<dyn Hosted>, Fault> + Send + Sync;
 
+/// Gets the state folder, its file server if the service has the write log, and the epoch.
+type Open = dyn Fn(&Path, Option<Files>, u64) -> Result<Arc<dyn Hosted>, Fault> + Send + Sync;
+
 /// One service that this program can host.
 pub(crate) struct Service {
-    /// The folder with the first state, for a service that has none yet.
-    first: PathBuf,
-    restore: Box<Restore>,
+    origin: Origin,
     /// The version of the first state, which is the highest one that this program reads.
     pub(crate) version: u32,
     /// Whether the service signals its readiness itself.
     pub(crate) signals_ready: bool,
+}
+
+enum Origin {
+    /// `first` is the folder with the first state, for a service that has none yet.
+    Application { first: PathBuf, restore: Box<Restore> },
+    /// A service of Hedgerow itself. It begins with an empty state, and checks its lease before each answer.
+    BuiltIn(Box<Open>),
 }
 
 impl Hosts {
@@ -108,8 +119,12 @@ impl Hosts {
         }))
     }
 
-    pub(crate) fn overrun(&self) -> Overrun {
-        self.0.overrun
+    /// A built-in service does nothing wrong after its lease, so it is no reason to abort its host.
+    pub(crate) fn overrun(&self, service: &Service) -> Overrun {
+        match service.origin {
+            Origin::Application { .. } => self.0.overrun,
+            Origin::BuiltIn(_) => Overrun::Harmless,
+        }
     }
 
     /// Registers a service, which `restore` makes from its state. Its initial state is a checkpoint of `first`.
@@ -134,12 +149,8 @@ impl Hosts {
             let service: Arc<dyn Hosted> = Arc::new(restore(from)?);
             Ok(service)
         };
-        let service = Service {
-            first: folder.join(STATE),
-            restore: Box::new(restore),
-            version,
-            signals_ready,
-        };
+        let origin = Origin::Application { first: folder.join(STATE), restore: Box::new(restore) };
+        let service = Service { origin, version, signals_ready };
         let mut services = locked(&self.0.services);
         // A service may hold its `Mesh`, which holds this value. `crash` has cleared the map.
         if self.has_crashed() {
@@ -150,16 +161,18 @@ impl Hosts {
         Ok(())
     }
 
-    /// Registers a service of Hedgerow itself. It begins with an empty state, so this writes nothing.
+    /// Registers a service of Hedgerow itself. This writes nothing.
     pub(crate) fn register_built_in(
         &self,
         name: &str,
-        home: &Path,
-        restore: impl Fn(&Restored) -> Result<Arc<dyn Hosted>, Fault> + Send + Sync + 'static,
+        version: u32,
+        open: impl Fn(&Path, Option<Files>, u64) -> Result<Arc<dyn Hosted>, Fault>
+        + Send
+        + Sync
+        + 'static,
     ) {
-        let first = home.join(HOSTED).join(name).join(STATE);
         let service =
-            Service { first, restore: Box::new(restore), version: 0, signals_ready: false };
+            Service { origin: Origin::BuiltIn(Box::new(open)), version, signals_ready: false };
         locked(&self.0.services).insert(name.to_owned(), Arc::new(service));
     }
 
@@ -253,21 +266,30 @@ impl Service {
     }
 
     /// Makes the service from the state in its folder. If there is none, it begins with the first state.
-    pub(crate) fn begin(&self, folder: &Path) -> Result<Arc<dyn Hosted>, HostError> {
+    pub(crate) fn begin(
+        &self,
+        folder: &Path,
+        server: Option<Files>,
+        epoch: u64,
+    ) -> Result<Arc<dyn Hosted>, HostError> {
         let found =
             Restored::open(&folder.join(STATE)).map_err(|it| HostError::Restore(it.into()))?;
         self.reads(found.version())?;
         let begin = || -> Result<Arc<dyn Hosted>, Fault> {
+            let (first, restore) = match &self.origin {
+                Origin::Application { first, restore } => (first, restore),
+                Origin::BuiltIn(open) => return open(&folder.join(STATE), server, epoch),
+            };
             if found.names().is_empty() {
                 let mut out = Checkpoint::begin(folder)?;
                 out.set_version(self.version);
-                let first = Restored::open(&self.first)?;
+                let first = Restored::open(first)?;
                 for name in first.names() {
                     out.put(name, &first.read(name)?)?;
                 }
                 out.finish()?;
             }
-            (self.restore)(&Restored::open(&folder.join(STATE))?)
+            restore(&Restored::open(&folder.join(STATE))?)
         };
         match catch_unwind(AssertUnwindSafe(begin)) {
             Ok(Ok(service)) => Ok(service),

@@ -18,6 +18,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::spec::{PORTS_MAX, ServiceSpec};
 use hedgerow_core::trust::record::Name;
+use hedgerow_messaging::maps::LogError;
 use hedgerow_shim::address::Keeper;
 use hedgerow_shim::process;
 use hedgerow_sys::clock;
@@ -30,6 +31,7 @@ use super::freezer::Pause;
 use super::state::State;
 use super::worker::{Thread, report_address};
 use super::workers::Order;
+use super::write_log;
 use crate::runtime::hosts::{self, End, HostError, Hosts, Live, Overrun};
 
 /// How long a service may take to end by itself when it is stopped and its lease holds.
@@ -59,9 +61,15 @@ impl Backend for InProcess {
         let queue = state.queue(job)?;
         // Nothing freezes the service before it runs: it is launched below.
         state.prepare(thread, job, None, || ())?;
-        let (signals_ready, version, folder) =
-            (service.signals_ready, service.version, job.folder.clone());
-        let service = queue.wait(move |_| service.begin(&folder))??;
+        let (signals_ready, version, overrun) =
+            (service.signals_ready, service.version, hosts.overrun(&service));
+
+        // The server ends with this call, so it changes nothing after the end of the service is reported.
+        let (server, files) = write_log::start_embedded(job, run)?.unzip();
+        let (folder, epoch) = (job.folder.clone(), run.epoch.0);
+        let service =
+            queue.wait(move |_| service.begin(&folder, files, epoch))?.map_err(not_run)?;
+
         let ports = ports_of(&job.spec).map_err(StartError::NoPort)?;
         let bound = u64::try_from(run.kill_bound.as_nanos()).unwrap_or(u64::MAX);
         let valid_until = until().saturating_sub(bound);
@@ -76,6 +84,7 @@ impl Backend for InProcess {
             ports: ports.clone(),
             signals_ready,
             version,
+            has_log: server.is_some(),
             valid_until,
             reports: thread.reports.clone(),
             wake: thread.wake.clone(),
@@ -87,7 +96,8 @@ impl Backend for InProcess {
         thread.launch()();
         let when_ready = report_start(thread, run.epoch, ports, signals_ready);
         let keeper = keep_addresses(thread, job, &live);
-        let watch = Watch { thread, live: &live, hosts, bound, first: run.until.0, keeper };
+        let watch =
+            Watch { thread, live: &live, hosts, overrun, bound, first: run.until.0, keeper };
         Ok(finish(&live, hosts, &queue, watch.watch(when_ready)))
     }
 }
@@ -102,6 +112,17 @@ impl Pause for Live {
 
     fn writes_on_demand(&self) -> bool {
         true
+    }
+}
+
+/// Maps with a damaged file count as lost, so that the standby continues with its own copy.
+fn not_run(error: HostError) -> NotRun {
+    match &error {
+        HostError::Restore(why) if matches!(why.downcast_ref(), Some(LogError::Damaged(_))) => {
+            tracing::error!("{why}: the standby takes over. Without one, restore an earlier state");
+            NotRun::Lost
+        }
+        _ => error.into(),
     }
 }
 
@@ -162,6 +183,7 @@ struct Watch<'a> {
     thread: &'a Thread,
     live: &'a Arc<Live>,
     hosts: &'a Hosts,
+    overrun: Overrun,
     /// The kill bound, ns.
     bound: u64,
     /// The end of the lease at the start.
@@ -247,7 +269,7 @@ impl Watch<'_> {
     /// The lease is over, and the service still runs: one of its steps does not end.
     fn overrun(&self, late_ns: u64) -> Exit {
         let instance = &self.thread.instance;
-        match self.hosts.overrun() {
+        match self.overrun {
             Overrun::Abort => {
                 tracing::error!(%instance, late_ns, "it runs beyond its lease: this program is aborted");
                 eprintln!(
@@ -259,6 +281,7 @@ impl Watch<'_> {
                 tracing::error!(%instance, late_ns, "bound broken: it runs beyond its lease");
                 Exit::Fenced
             }
+            Overrun::Harmless => Exit::Fenced,
         }
     }
 

@@ -2,7 +2,8 @@
 
 use hedgerow_copies::folder::{is_own_folder, links};
 use hedgerow_core::service::spec::{Engine, Fsync, ServiceSpec};
-use hedgerow_shim::file_server::WriteLog;
+use hedgerow_files::embedded::{Embedded, Files};
+use hedgerow_shim::file_server::{SOCKET, WriteLog};
 
 use super::backend::{Job, Run};
 use super::error::StartError;
@@ -39,9 +40,28 @@ pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
     }))
 }
 
-/// Whether a run gets a file server.
+/// Starts the file server of a hosted service, if that has the log. Call it when the state folder is ready.
+pub(super) fn start_embedded(
+    job: &Job,
+    run: &Run,
+) -> Result<Option<(Embedded, Files)>, StartError> {
+    let Some((fsync, folder)) = job.spec.later.log.zip(run.log.as_ref()) else { return Ok(None) };
+    let state = links::started_in(&job.folder).ok_or(StartError::NoStartMark)?;
+    let settings = hedgerow_files::Settings {
+        state,
+        log: folder.segments(),
+        socket: folder.path().join(SOCKET),
+        waits: fsync != Fsync::Local,
+        every_ms: job.spec.replicate.every_ms,
+    };
+    let started = Embedded::start(&settings);
+    started.map(Some).map_err(|source| StartError::Io { path: settings.state, source })
+}
+
+/// Whether a run gets a file server with a mount.
 pub(super) fn is_on(job: &Job) -> bool {
-    job.spec.later.log.is_some() && hedgerow_files::check().is_ok() && may_serve_folder(job)
+    let can_mount = || hedgerow_files::check().is_ok() && may_serve_folder(job);
+    job.spec.later.log.is_some() && !job.spec.is_hosted() && can_mount()
 }
 
 /// Only a file that asks for the log puts a file server over a user's link or disk.

@@ -1,81 +1,93 @@
-//! The hosted service of the maps. It answers only with what is committed, and only within its lease.
+//! Connects the machine of the maps to calls, watch streams, the clock and the disk.
+//!
+//! Only the tasks of `run` send anything. So a service that is frozen for a move confirms no write that its last state lacks.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::machine::Time;
-use hedgerow_core::interface::io::{Command, Reply};
-use hedgerow_core::service::order::Instance;
-use hedgerow_core::trust::record::Name;
+use hedgerow_files::embedded::Files;
+use hedgerow_messaging::maps::{FeedId, Format, Log, SEGMENT_BYTES, Service, WatchRequest};
+use hedgerow_network::publish::Pipe;
 use hedgerow_network::publish::named::{Call, Status};
 use hedgerow_sys::clock::now_ns;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use hedgerow_sys::tasks::spawn_blocking;
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::table::{Encoded, Leader, Table};
-use super::{NAME, POLL_TIME, Request, Response, SERVICE};
+use super::logged_disk::LoggedDisk;
+use super::{HEARTBEAT_INTERVAL, NAME, SERVICE, legacy, read_message, write_message};
 use crate::agent::Client;
+use crate::agent::backlogs::MAPS_FULL;
+use crate::board::folder_disk::FolderDisk;
 use crate::hosted::{Active, BoxFuture, Checkpoint, Fault, Hosted};
 use crate::runtime::hosts::Hosts;
 
-const LEASE_MS_MAX: u32 = 60_000;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Versions of a new epoch begin at its number times 2^32. So they also rise after a return to an older state.
-const EPOCH_SHIFT: u32 = 32;
+/// The version of a state with a log.
+const STATE_VERSION: u32 = 1;
+
+type Caller = oneshot::Sender<(Status, Vec<u8>)>;
 
 struct Maps {
     client: Client,
-    /// Only the tasks of `run` change it. They share one thread at a time.
-    table: watch::Sender<Table>,
-    committed: watch::Sender<u64>,
+    machine: Mutex<Service<Caller>>,
+    /// None: the commits are [`legacy`] ones.
+    log: Option<Mutex<(Log, LoggedDisk)>>,
     /// The version of the last checkpoint.
     saved: AtomicU64,
-    encoded: Mutex<Encoded>,
-    /// When each leadership ends.
-    deadlines: Mutex<BTreeMap<String, Time>>,
+    changed: Notify,
+    /// Wakes the task that sends the updates of a feed.
+    senders: Mutex<BTreeMap<FeedId, Arc<Notify>>>,
+}
+
+/// Tells all boards whether the maps are nearly full, as long as the service runs here.
+struct FullMark<'a> {
+    client: &'a Client,
+    is_set: bool,
 }
 
 impl Client {
     /// Lets this board run the service. That costs nothing until a board uses a map.
     pub(in crate::agent) fn host_maps(&self, hosts: &Hosts) {
         let client = self.clone();
-        hosts.register_built_in(SERVICE, &self.home, move |from| {
-            let (client, table) = (client.clone(), watch::Sender::new(Table::restore(from)?));
-            let (committed, saved, encoded, deadlines) = Default::default();
-            Ok(Arc::new(Maps { client, table, committed, saved, encoded, deadlines }))
+        hosts.register_built_in(SERVICE, STATE_VERSION, move |state, server, epoch| {
+            Ok(Arc::new(Maps::open(client.clone(), state, server, epoch)?))
         });
     }
 }
 
 impl Hosted for Maps {
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
-        let table = self.table.borrow().clone();
-        table
-            .save(&mut lock(&self.encoded), out)
-            .map(|()| self.saved.store(table.version, Ordering::SeqCst))
+        let (version, files) = lock(&self.machine).legacy_files()?;
+        files.iter().try_for_each(|(name, bytes)| out.put(name, bytes))?;
+        self.saved.store(version, Ordering::SeqCst);
+        Ok(())
     }
 
     fn run(self: Arc<Self>, ctx: Active) -> BoxFuture<'static, Result<(), Fault>> {
-        let calls = self.client.tunnels.accept_calls(NAME);
+        let tunnels = &self.client.tunnels;
+        let listeners = tunnels.accept_calls(NAME).zip(tunnels.accept_streams(NAME));
         Box::pin(async move {
-            let mut calls = calls.ok_or("its former run has not ended yet")?;
-            // The restored state may be on this board alone, so it needs a commit, too.
-            self.table
-                .send_modify(|it| it.version = it.version.max(ctx.epoch() << EPOCH_SHIFT) + 1);
-            // The former run may have renewed each leadership at its last moment (rule `leases-outlive-takeovers`).
-            let table = self.table.borrow().clone();
-            table.leaderships().for_each(|name| self.extend(name));
-            drop(table);
-            ctx.spawn(self.clone().commit_changes(ctx.clone()));
+            let (mut calls, mut streams) = listeners.ok_or("its former run has not ended yet")?;
+            let mut commits = std::pin::pin!(self.commit_changes(&ctx));
+            let mut fenced = std::pin::pin!(ctx.fenced());
+
             loop {
+                let idle_time = self.advance(&ctx).since(now());
                 tokio::select! {
                     biased;
-                    () = ctx.fenced() => return Ok(()),
-                    Some(call) = poll_fn(|cx| calls.poll_next(cx)) => ctx.spawn(self.clone().serve(call, ctx.clone())),
+                    () = &mut fenced => return Ok(()),
+                    error = &mut commits => return Err(error.into()),
+                    Some((_, stream)) = streams.recv() => {
+                        ctx.spawn(self.clone().serve_stream(stream, ctx.clone()));
+                    }
+                    Some(call) = poll_fn(|cx| calls.poll_next(cx)) => self.on_call(call),
+                    () = sleep(idle_time) => {}
                 }
             }
         })
@@ -83,133 +95,152 @@ impl Hosted for Maps {
 }
 
 impl Maps {
-    async fn serve(self: Arc<Self>, Call { from, body, mut reply, .. }: Call, ctx: Active) {
-        let request = match serde_json::from_slice(&body) {
-            Ok(request) => request,
-            Err(error) => return drop(reply.send((Status::Unreadable, error.to_string().into()))),
-        };
-        let response = tokio::select! {
-            response = self.answer(from, request) => response,
-            () = reply.closed() => None,
-        };
-        // After a stall, another board may have changed the maps already.
-        if let Some(response) = response.filter(|_| !ctx.lease().left.is_zero()) {
-            let _ = reply.send((Status::Ok, serde_json::to_vec(&response).unwrap_or_default()));
+    fn open(
+        client: Client,
+        state: &Path,
+        server: Option<Files>,
+        epoch: u64,
+    ) -> Result<Self, Fault> {
+        let folder = FolderDisk(state.to_owned());
+        let (log, state) = Log::open(&folder, SEGMENT_BYTES)?;
+        let format = if server.is_some() { Format::Log } else { Format::Legacy };
+
+        let machine = Mutex::new(Service::new(state, format, epoch, now()));
+        let log = server.map(|server| Mutex::new((log, LoggedDisk { folder, server })));
+        let (saved, changed, senders) = Default::default();
+        Ok(Self { client, machine, log, saved, changed, senders })
+    }
+
+    fn on_call(&self, Call { from, body, reply, .. }: Call) {
+        match serde_json::from_slice(&body) {
+            Ok(request) => lock(&self.machine).on_request(now(), from, request, reply),
+            Err(error) => drop(reply.send((Status::Unreadable, error.to_string().into()))),
         }
     }
 
-    async fn answer(&self, from: NodeId, request: Request) -> Option<Response> {
-        let response = match request {
-            Request::Get { key, unless } => {
-                self.wait(POLL_TIME, |table| Some(table.version_of(&key)) != unless).await;
-                let found = self.table.borrow().get(&key).cloned();
-                match found {
-                    Some(it) if it.version <= *self.committed.borrow() => {
-                        return Some(Response::Value(it));
-                    }
-                    found => Response::Value(found.unwrap_or_default()),
-                }
-            }
-            Request::Write { id, key, json, expected } => {
-                self.change(|it| it.write((from, id), key, json, expected))?
-            }
-            Request::Acquire { name, candidate, lease_ms } => {
-                self.acquire(&name, Leader { candidate, lease_ms: lease_ms.min(LEASE_MS_MAX) })
-                    .await
-            }
-            // The epoch was committed before its leader learned it. So a renewal needs no standby.
-            Request::Renew { name, epoch } => {
-                let is_current = self.leader(&name).is_some_and(|it| it.1 == epoch);
-                return Some(
-                    is_current
-                        .then(|| self.extend(&name))
-                        .map_or(Response::Conflict, |()| Response::Done(epoch)),
-                );
-            }
-            Request::Release { name, candidate } => {
-                if self.leader(&name).is_some_and(|it| it.0.candidate == candidate) {
-                    lock(&self.deadlines).remove(&name);
-                    self.change(|it| it.set_leader(&name, None));
-                }
-                return Some(Response::Done(0));
-            }
-        };
-        let version = self.table.borrow().version;
-        self.committed.subscribe().wait_for(|it| *it >= version).await.ok()?;
-        Some(response)
-    }
+    /// Does all that is due, and returns when to call it again.
+    fn advance(&self, ctx: &Active) -> Time {
+        let mut machine = lock(&self.machine);
+        machine.on_timeout(now());
+        if machine.needs_commit() {
+            self.changed.notify_one();
+        }
 
-    async fn acquire(&self, name: &str, new: Leader) -> Response {
-        let now = Time(now_ns());
-        lock(&self.deadlines).retain(|name, until| {
-            *until > now || self.change(|it| it.set_leader(name, None)).is_none()
-        });
-        let epoch = match self.leader(name) {
-            None => self.change(|it| it.set_leader(name, Some(new))),
-            Some((known, epoch)) if known.candidate == new.candidate => Some(epoch),
-            Some(_) => {
-                let left = lock(&self.deadlines).get(name).map(|until| until.since(now));
-                self.wait(POLL_TIME.min(left.unwrap_or_default()), |it| it.leader(name).is_none())
-                    .await;
-                return Response::Conflict;
-            }
-        };
-        self.extend(name);
-        epoch.map_or(Response::Full, Response::Done)
-    }
-
-    fn leader(&self, name: &str) -> Option<(Leader, u64)> {
-        self.table.borrow().leader(name)
-    }
-
-    fn extend(&self, name: &str) {
-        let lease = self.leader(name).map(|it| Duration::from_millis(it.0.lease_ms.into()));
-        lock(&self.deadlines).extend(lease.map(|it| (name.to_owned(), Time(now_ns()) + it)));
-    }
-
-    fn change<T>(&self, change: impl FnOnce(&mut Table) -> Option<T>) -> Option<T> {
-        let mut result = None;
-        self.table.send_modify(|table| result = change(table));
-        result
-    }
-
-    async fn wait(&self, longest: Duration, is_done: impl Fn(&Table) -> bool) {
-        let _ = timeout(longest, self.table.subscribe().wait_for(is_done)).await;
+        for (caller, response) in machine.take_responses(ctx.lease().left) {
+            let _ = caller.send((Status::Ok, serde_json::to_vec(&response).unwrap_or_default()));
+        }
+        machine.next_timeout()
     }
 
     /// One commit covers all changes that have waited for it.
-    async fn commit_changes(self: Arc<Self>, ctx: Active) {
-        let mut table = self.table.subscribe();
-        while let Ok(version) =
-            table.wait_for(|it| it.version > *self.committed.borrow()).await.map(|it| it.version)
-        {
-            match self.commit(&ctx, version).await {
-                true => drop(self.committed.send_replace(version)),
-                false => sleep(RETRY_DELAY).await,
+    async fn commit_changes(self: &Arc<Self>, ctx: &Active) -> io::Error {
+        let mut full_mark = FullMark { client: &self.client, is_set: false };
+        loop {
+            while !lock(&self.machine).needs_commit() {
+                self.changed.notified().await;
+            }
+            let version = match self.commit(ctx).await {
+                Ok(version) => version,
+                Err(error) => return error,
+            };
+
+            let feeds = lock(&self.machine).on_committed(version);
+            self.advance(ctx);
+            let senders = lock(&self.senders);
+            feeds.iter().filter_map(|feed| senders.get(feed)).for_each(|it| it.notify_one());
+            drop(senders);
+
+            let (bytes, limit) = lock(&self.machine).usage();
+            full_mark.set(bytes > limit / 10 * 9);
+        }
+    }
+
+    /// Returns the version that is durable now.
+    async fn commit(self: &Arc<Self>, ctx: &Active) -> io::Result<u64> {
+        let this = self.clone();
+        let append = move || {
+            let (log, disk) = &mut *lock(this.log.as_ref().ok_or(io::ErrorKind::Unsupported)?);
+            let (live_bytes, _) = lock(&this.machine).usage();
+            log.commit(disk, live_bytes, |extras| lock(&this.machine).take_record(now(), extras))
+        };
+        if self.log.is_some() {
+            return spawn_blocking(append).await?;
+        }
+
+        let version = lock(&self.machine).version();
+        legacy::commit(&self.client, ctx, version, &self.saved).await;
+        Ok(version)
+    }
+
+    async fn serve_stream(self: Arc<Self>, stream: Pipe, ctx: Active) {
+        let (feed, wake) = (lock(&self.machine).open_feed(), Arc::new(Notify::new()));
+        lock(&self.senders).insert(feed, wake.clone());
+
+        // After an error, the board opens a new stream.
+        let (reader, writer) = tokio::io::split(stream);
+        tokio::select! {
+            _ = self.receive_requests(feed, reader, &wake) => {}
+            _ = self.send_updates(feed, writer, &wake, &ctx) => {}
+        }
+
+        lock(&self.senders).remove(&feed);
+        lock(&self.machine).close_feed(feed);
+    }
+
+    async fn receive_requests(
+        &self,
+        feed: FeedId,
+        mut reader: ReadHalf<Pipe>,
+        wake: &Notify,
+    ) -> io::Result<()> {
+        loop {
+            let requests: Vec<WatchRequest> = read_message(&mut reader).await?;
+            let mut machine = lock(&self.machine);
+            requests.into_iter().for_each(|request| machine.on_watch_request(feed, request));
+            wake.notify_one();
+        }
+    }
+
+    async fn send_updates(
+        &self,
+        feed: FeedId,
+        mut writer: WriteHalf<Pipe>,
+        wake: &Notify,
+        ctx: &Active,
+    ) -> io::Result<()> {
+        let mut heartbeat_at = Instant::now();
+        while lock(&self.machine).has_feed(feed) {
+            let is_due = heartbeat_at <= Instant::now();
+            let update = lock(&self.machine).take_update(feed, is_due, ctx.lease().left);
+            if is_due || update.is_some() {
+                heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+            }
+
+            match update {
+                Some(update) => write_message(&mut writer, &update).await?,
+                None => _ = timeout_at(heartbeat_at, wake.notified()).await,
             }
         }
+        Ok(())
     }
+}
 
-    /// Where no other board could ever be the standby, the own disk must do. A board that joins later copies this state.
-    async fn commit(&self, ctx: &Active, version: u64) -> bool {
-        if !self.is_alone().await {
-            return ctx.commit().await.is_ok();
+impl FullMark<'_> {
+    fn set(&mut self, is_full: bool) {
+        if std::mem::replace(&mut self.is_set, is_full) != is_full {
+            self.client.set_mark(MAPS_FULL, is_full.then_some(""));
         }
-        let capture = Command::Capture(Instance { service: Name::capped(SERVICE), ordinal: 0 });
-        let reply = self.client.ask(capture).await;
-        // The node captures nothing for an instance that is starting or ending.
-        reply.is_ok_and(|it| !matches!(it, Reply::Error(_)))
-            && self.saved.load(Ordering::SeqCst) >= version
-            && self.is_alone().await
     }
+}
 
-    async fn is_alone(&self) -> bool {
-        let has_others = self.client.query(|_, node| {
-            let mut others = node.members().iter().filter(|it| *it.0 != node.id());
-            others.any(|(id, it)| it.record.board.can_hold_maps() && !node.members().has_left(id))
-        });
-        matches!(has_others.await, Ok(false))
+impl Drop for FullMark<'_> {
+    fn drop(&mut self) {
+        self.set(false);
     }
+}
+
+fn now() -> Time {
+    Time(now_ns())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

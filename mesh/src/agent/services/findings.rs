@@ -176,6 +176,11 @@ impl Client {
             terms: self.terms,
         };
         let mut diagnosis = facts.diagnose();
+        for board in &status.nodes {
+            for (is_problem, entry) in self.backlogs_of(&board.node, &board.name) {
+                diagnosis.add(is_problem, entry);
+            }
+        }
         self.services.alerts.complete(&mut diagnosis);
         // An application has no command for backups.
         if has_only_root_key && self.terms.hedgerow == Terms::COMMANDS.hedgerow {

@@ -1,38 +1,33 @@
 //! The requests of one board to the service of the maps.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use hedgerow_messaging::maps::{
+    Key, Request, Response, Selector, Transaction, Versioned, WriteId, WriteNumbers,
+};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
+use super::watcher::{Watch, Watcher};
 use crate::agent::Client;
-use crate::agent::application::Pairs;
-use crate::agent::maps::{
-    Key, NAME, OPEN_WRITES_MAX, Request, Response, SERVICE, Versioned, WriteId,
-};
+use crate::agent::maps::{NAME, SERVICE};
 use crate::board::home::HOSTED;
 use crate::mesh::call::call;
 use crate::mesh::route::Target;
-use crate::mesh::{Limit, MeshError, NodeId, random_id};
+use crate::mesh::{Limit, MeshError, RefusalCode, random_id};
 
 #[derive(Debug)]
 pub(in crate::mesh) struct Session {
     client: Client,
-    me: NodeId,
-    process: u64,
-    writes: watch::Sender<Writes>,
-    cache_path: PathBuf,
+    /// Set when this board has asked for the service.
+    is_used: OnceLock<()>,
+    writes: watch::Sender<WriteNumbers>,
+    watcher: OnceLock<Arc<Watcher>>,
+    cache_folder: PathBuf,
     cache: OnceCell<Arc<Cache>>,
-}
-
-#[derive(Debug, Default)]
-struct Writes {
-    next: u64,
-    open: BTreeSet<u64>,
 }
 
 /// A write whose caller still waits.
@@ -42,10 +37,10 @@ struct OpenWrite<'a> {
 }
 
 impl Session {
-    pub(in crate::mesh) fn new(client: Client, me: NodeId, home: &Path) -> Self {
-        let cache_path = home.join(HOSTED).join(NAME);
-        let (writes, cache) = Default::default();
-        Self { client, me, process: random_id(), writes, cache_path, cache }
+    pub(in crate::mesh) fn new(client: Client, home: &Path) -> Self {
+        let writes = watch::Sender::new(WriteNumbers::new(random_id()));
+        let (is_used, watcher, cache) = Default::default();
+        Self { client, is_used, writes, watcher, cache_folder: home.join(HOSTED), cache }
     }
 
     pub(in crate::mesh) async fn ask(
@@ -53,9 +48,8 @@ impl Session {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, MeshError> {
-        // A board with an operator's key sees this entry, and orders the service.
-        let ask_for_service = |meta: &mut Pairs| drop(meta.insert(NAME.to_owned(), String::new()));
-        self.client.application.change_meta(self.me, ask_for_service);
+        self.ask_for_service();
+        let is_new = matches!(request, Request::Transact { .. } | Request::Leader { .. });
 
         // Each request can be repeated (rule `written-once`).
         let to = Target::Service(SERVICE);
@@ -64,8 +58,10 @@ impl Session {
                 "{why}. The first use of a map needs a board with an operator's key"
             )),
             MeshError::OutcomeUnknown(why) => {
-                MeshError::OutcomeUnknown(format!("{why}; `{SERVICE}` may lack a standby"))
+                MeshError::OutcomeUnknown(format!("{why}; see Mesh::why for `{SERVICE}`"))
             }
+            // Release 0.4.0 cannot read this request.
+            MeshError::Json(_) if is_new => update_first(),
             other => other,
         })
     }
@@ -85,18 +81,16 @@ impl Session {
                 cache.put(key.clone(), found.clone(), before);
                 Ok(found)
             }
-            other => Err(MeshError::Json(format!("`{SERVICE}` has answered {other:?}"))),
+            other => Err(unexpected(&other)),
         }
     }
 
-    /// Returns whether the key had the `expected` version.
+    /// Returns the new version. None: a key has not had its expected version.
     pub(super) async fn write(
         &self,
-        key: Key,
-        json: Option<String>,
-        expected: Option<u64>,
+        write: Transaction,
         within: Duration,
-    ) -> Result<bool, MeshError> {
+    ) -> Result<Option<u64>, MeshError> {
         let cache = self.cache().await;
         let began = Instant::now();
 
@@ -105,22 +99,36 @@ impl Session {
         };
         let open = timeout(within, self.begin_write()).await.map_err(is_late)?;
 
-        let before = cache.get(&key);
-        let request =
-            Request::Write { id: open.id, key: key.clone(), json: json.clone(), expected };
-        match self.ask(&request, within.saturating_sub(began.elapsed())).await? {
-            Response::Done(version) => {
-                // An absent key has the version 0.
-                let version = if json.is_some() { version } else { 0 };
-                cache.put(key, Versioned { version, json }, before);
-                Ok(true)
-            }
-            other => Limit::MapBytes.check(other != Response::Full).map(|()| false),
+        let with_cached = |(key, json): &(String, Option<String>)| {
+            let key = (write.map.clone(), key.clone());
+            (cache.get(&key), key, json.clone())
+        };
+        let changes = Vec::from_iter(write.changes.iter().map(with_cached));
+
+        let request = write.into_request(open.id);
+        let version = match self.ask(&request, within.saturating_sub(began.elapsed())).await? {
+            Response::Done(version) => version,
+            Response::Conflict => return Ok(None),
+            Response::Full => return Err(MeshError::Limit(Limit::MapBytes)),
+            Response::Outdated => return Err(update_first()),
+            other => return Err(unexpected(&other)),
+        };
+
+        for (before, key, json) in changes {
+            // An absent key has the version 0.
+            let version = if json.is_some() { version } else { 0 };
+            cache.put(key, Versioned { version, json }, before);
         }
+        Ok(Some(version))
+    }
+
+    pub(super) fn watch(&self, selector: Selector, is_list: bool) -> Result<Watch, MeshError> {
+        self.ask_for_service();
+        self.watcher.get_or_init(|| Watcher::start(&self.client)).add(selector, is_list)
     }
 
     pub(super) async fn cache(&self) -> &Cache {
-        self.cache.get_or_init(|| Cache::open(self.cache_path.clone(), self.client.clone())).await
+        self.cache.get_or_init(|| Cache::open(self.cache_folder.clone(), self.client.clone())).await
     }
 
     /// Call it before the board stops.
@@ -130,18 +138,18 @@ impl Session {
         }
     }
 
+    /// A board with an operator's key sees this mark, and orders the service.
+    fn ask_for_service(&self) {
+        self.is_used.get_or_init(|| self.client.set_mark(NAME, Some("")));
+    }
+
     /// Numbers a write. Waits while the oldest open write is too far behind.
     async fn begin_write(&self) -> OpenWrite<'_> {
         let mut ended = self.writes.subscribe();
         let mut id = None;
         loop {
-            self.writes.send_if_modified(|Writes { next, open }| {
-                let oldest = open.first().copied().unwrap_or(*next);
-                if *next - oldest < OPEN_WRITES_MAX {
-                    id = Some(WriteId { process: self.process, number: *next, oldest });
-                    open.insert(*next);
-                    *next += 1;
-                }
+            self.writes.send_if_modified(|writes| {
+                id = writes.begin();
                 // Only the end of a write wakes those that wait.
                 false
             });
@@ -156,6 +164,17 @@ impl Session {
 
 impl Drop for OpenWrite<'_> {
     fn drop(&mut self) {
-        self.session.writes.send_if_modified(|writes| writes.open.remove(&self.id.number));
+        self.session.writes.send_modify(|writes| writes.end(self.id));
     }
+}
+
+/// The error for a call that the maps of release 0.4.0 do not have.
+pub(super) fn update_first() -> MeshError {
+    let message = "the maps of this mesh still work as in release 0.4.0, which cannot do that. Update all boards, and try \
+                   again ten minutes later, while a board with an operator's key is up";
+    RefusalCode::UpdateFirst.error(message.to_owned())
+}
+
+pub(in crate::mesh) fn unexpected(response: &Response) -> MeshError {
+    MeshError::Json(format!("`{SERVICE}` has answered {response:?}"))
 }

@@ -1,18 +1,14 @@
-//! The receiver's side of the ids of messages.
-//!
-//! A sender that starts from an old image of its card has forgotten its last ids, and its clock may be as old. The
-//! receiver would drop its new messages as repeats. So the sender asks it for the ids of each segment.
+//! The calls by which a sender reserves ids at its receiver.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 
 use futures::StreamExt as _;
-use hedgerow_sys::files::write_durably;
+use hedgerow_messaging::queues::reserve_ids;
+use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::tasks::spawn_blocking;
 
-use super::outbox::{SEGMENT_IDS, id_of_clock};
 use crate::agent::Client;
+use crate::board::folder_disk::FolderDisk;
 use crate::mesh::Requests;
 
 /// The value in the metadata of a receiver that answers. Releases before 0.5.0 have an empty one.
@@ -34,45 +30,14 @@ pub(super) fn start_serving(client: &Client, queue: &str, outbox: &Path) {
     client.spawn(async move {
         while let Some((lowest, responder)) = requests.next().await {
             let Some(home_lock) = own.home_lock() else { return };
-            let path = folder.join(responder.peer().to_string());
+            let (mut disk, sender) = (FolderDisk(folder.clone()), responder.peer());
             let reserved = spawn_blocking(move || {
                 let _held = home_lock;
-                reserve(&path, lowest)
+                reserve_ids(&mut disk, sender, lowest, unix_now())
             });
             if let Ok(first) = reserved.await {
                 let _always_fits = responder.send(&first);
             }
         }
     });
-}
-
-/// The clock covers the ids that another receiver has reserved.
-fn reserve(path: &Path, lowest: u64) -> u64 {
-    let next_free = fs::read_to_string(path).ok().and_then(|text| text.parse().ok());
-    let first = lowest.max(id_of_clock()).max(next_free.unwrap_or(0));
-
-    if let Err(error) = store(path, first.saturating_add(SEGMENT_IDS)) {
-        tracing::warn!(%error, path = %path.display(), "only the clocks keep the ids of a queue rising");
-    }
-    first
-}
-
-fn store(path: &Path, next_free: u64) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    write_durably(path, next_free.to_string().as_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_id_is_reserved_twice_whatever_the_clocks_say() {
-        let top = hedgerow_testkit::temp_dir();
-        let (path, now) = (top.path().join("senders/a"), id_of_clock());
-
-        assert!(reserve(&path, 1) >= now);
-        assert_eq!(reserve(&path, 2 * now), 2 * now);
-        assert_eq!(reserve(&path, now), 2 * now + SEGMENT_IDS);
-    }
 }

@@ -1,31 +1,43 @@
-//! Empties one outbox. A batch leaves only when the one before is acknowledged, so the order holds across receivers.
+//! Fills and empties one outbox.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow_core::base::machine::Time;
+use hedgerow_messaging::queues::{self, LINE_OVERHEAD_BYTES, SEGMENT_BYTES, Step};
+use hedgerow_sys::clock::{now_ns, unix_now};
 use hedgerow_sys::tasks::spawn_blocking;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::ids;
-use super::outbox::{Outbox, Record};
+use super::{PREFIX, ids};
 use crate::agent::Client;
 use crate::agent::application::Board;
+use crate::agent::backlogs::{FULL, OUTBOX};
+use crate::board::folder_disk::FolderDisk;
 use crate::board::home::HomeError;
 use crate::mesh::call::call;
 use crate::mesh::route::Target;
 use crate::mesh::{Limit, MeshError, NodeId};
 
+/// The calls of `send` that share one sync. Further ones wait for the next.
+const APPENDS_MAX: usize = 4096;
+/// `status` shows an outbox whose oldest batch has waited this long.
+const WAIT_SHOWN: Duration = Duration::from_secs(10);
 const CAPACITY_BYTES: u64 = 64 << 20;
 const ACK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The news that a receiver is gone may overtake its last acknowledgement.
 const LAST_ACK: Duration = Duration::from_millis(250);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
+
+type Outbox = queues::Outbox<FolderDisk>;
+/// The messages of one call, and whether they are stored. False: they exceed the capacity.
+type Append = (Vec<String>, oneshot::Sender<io::Result<bool>>);
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -36,11 +48,16 @@ pub(super) struct Sender {
     pub(super) capacity: AtomicU64,
     pub(super) folder: PathBuf,
     outbox: Mutex<Option<Outbox>>,
+    appends: mpsc::Sender<Append>,
     appended: Notify,
+    /// From a refused message until the outbox is half empty.
+    is_full: AtomicBool,
+    is_waiting: AtomicBool,
 }
 
 impl Sender {
     pub(super) fn start(client: &Client, me: NodeId, name: &str, folder: PathBuf) -> Arc<Self> {
+        let (appends, waiting) = mpsc::channel(APPENDS_MAX);
         let sender = Arc::new(Self {
             client: client.clone(),
             me,
@@ -48,20 +65,21 @@ impl Sender {
             capacity: CAPACITY_BYTES.into(),
             folder,
             outbox: Mutex::default(),
+            appends,
             appended: Notify::new(),
+            is_full: AtomicBool::new(false),
+            is_waiting: AtomicBool::new(false),
         });
+        client.spawn(sender.clone().write(waiting));
         client.spawn(sender.clone().run());
         sender
     }
 
-    pub(super) async fn append(self: &Arc<Self>, messages: Vec<String>) -> Result<(), MeshError> {
-        let this = self.clone();
-        let append = move |outbox: &mut Outbox| {
-            // The caller may not wait for the end. The task does, because it needs the outbox.
-            this.appended.notify_one();
-            outbox.append(&messages, this.capacity.load(Ordering::Relaxed))
-        };
-        Limit::OutboxBytes.check(self.with_outbox(append).await?)
+    pub(super) async fn append(&self, messages: Vec<String>) -> Result<(), MeshError> {
+        let (reply, stored) = oneshot::channel();
+        self.appends.send((messages, reply)).await.map_err(|_| MeshError::Gone)?;
+        let stored = stored.await.map_err(|_| MeshError::Gone)?;
+        Limit::OutboxBytes.check(stored.map_err(|error| self.disk_error(error))?)
     }
 
     /// Runs `work` on a thread that may block. The first call opens the outbox.
@@ -69,28 +87,106 @@ impl Sender {
         self: &Arc<Self>,
         work: impl FnOnce(&mut Outbox) -> io::Result<T> + Send + 'static,
     ) -> Result<T, MeshError> {
+        self.on_disk(work).await.ok_or(MeshError::Gone)?.map_err(|error| self.disk_error(error))
+    }
+
+    /// None: this board has stopped.
+    async fn on_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Outbox) -> io::Result<T> + Send + 'static,
+    ) -> Option<io::Result<T>> {
         // No later start of this board opens the outbox before this work has ended.
-        let home_lock = self.client.home_lock().ok_or(MeshError::Gone)?;
+        let home_lock = self.client.home_lock()?;
         let this = self.clone();
         let done = spawn_blocking(move || {
             let mut outbox = this.outbox.lock().unwrap_or_else(PoisonError::into_inner);
             let _held = home_lock;
             match &mut *outbox {
                 Some(open) => work(open),
-                closed => work(closed.insert(Outbox::open(this.folder.clone())?)),
+                closed => {
+                    let disk = FolderDisk(this.folder.clone());
+                    work(closed.insert(Outbox::open(disk, SEGMENT_BYTES, unix_now())?))
+                }
             }
         });
+        done.await.ok()
+    }
 
-        let failed =
-            |source| HomeError::Io { what: "use", path: self.folder.clone(), source }.into();
-        done.await.map_err(|_| MeshError::Gone)?.map_err(failed)
+    fn disk_error(&self, source: io::Error) -> MeshError {
+        HomeError::Io { what: "use", path: self.folder.clone(), source }.into()
+    }
+
+    /// Stores the messages of all calls that wait, with one sync.
+    async fn write(self: Arc<Self>, mut waiting: mpsc::Receiver<Append>) {
+        let mut appends = Vec::new();
+        while waiting.recv_many(&mut appends, APPENDS_MAX).await > 0 {
+            let (calls, replies): (Vec<_>, Vec<_>) = appends.drain(..).unzip();
+            let this = self.clone();
+            let Some(result) = self.on_disk(move |outbox| this.store(outbox, calls)).await else {
+                return;
+            };
+            self.appended.notify_one();
+
+            for (index, reply) in replies.into_iter().enumerate() {
+                let _ = reply.send(match &result {
+                    Ok(fits) => Ok(fits[index]),
+                    Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+                });
+            }
+        }
+    }
+
+    /// Stores the messages of each call that fit, and says which ones did.
+    fn store(&self, outbox: &mut Outbox, calls: Vec<Vec<String>>) -> io::Result<Vec<bool>> {
+        let mut free = self.capacity.load(Ordering::Relaxed).saturating_sub(outbox.pending_bytes());
+        let (mut accepted, mut fits) = (Vec::new(), Vec::new());
+        for messages in calls {
+            let bytes: usize = messages.iter().map(|json| json.len() + LINE_OVERHEAD_BYTES).sum();
+            let left = free.checked_sub(bytes as u64);
+            fits.push(left.is_some());
+            if let Some(left) = left {
+                free = left;
+                accepted.extend(messages);
+            }
+        }
+
+        outbox.append(&accepted)?;
+        self.note_backlog(outbox, fits.contains(&false));
+        Ok(fits)
+    }
+
+    /// Call it after each change of the outbox.
+    fn note_backlog(&self, outbox: &Outbox, has_refused: bool) {
+        let pending = outbox.pending_bytes();
+        let is_half_full = pending > self.capacity.load(Ordering::Relaxed) / 2;
+        let stays_full = is_half_full && self.is_full.load(Ordering::Relaxed);
+        // A call that is too large for an empty outbox says nothing about the receiver.
+        self.set_condition(&self.is_full, stays_full || has_refused && pending > 0);
+    }
+
+    /// Changes one of the two conditions that `status` shows.
+    fn set_condition(&self, condition: &AtomicBool, is_true: bool) {
+        if condition.swap(is_true, Ordering::SeqCst) == is_true {
+            return;
+        }
+
+        let key = format!("{OUTBOX}{}", &self.name[PREFIX.len() + 1..]);
+        // The conditions are read under the lock of the metadata, so the last change wins.
+        self.client.application.change_meta(self.me, |meta| {
+            meta.remove(&key);
+            if self.is_full.load(Ordering::SeqCst) {
+                meta.insert(key, FULL.to_owned());
+            } else if self.is_waiting.load(Ordering::SeqCst) {
+                meta.insert(key, String::new());
+            }
+        });
     }
 
     async fn run(self: Arc<Self>) {
         let mut receiver = self.me;
         let mut has_warned = false;
         loop {
-            let result = self.send_next_batch(&mut receiver).await;
+            let result = self.take_next_step(&mut receiver).await;
             if let Err(error @ MeshError::Home(_)) = &result
                 && !has_warned
             {
@@ -104,38 +200,42 @@ impl Sender {
         }
     }
 
-    /// Delivers the oldest batch and deletes it. If the outbox is empty, it waits for a message instead.
-    async fn send_next_batch(self: &Arc<Self>, receiver: &mut NodeId) -> Result<(), MeshError> {
-        let Some((records, end)) = self.with_outbox(Outbox::next_batch).await? else {
-            self.appended.notified().await;
-            return Ok(());
-        };
-
-        let (segment, _) = end;
-        self.deliver(&records, segment, receiver).await;
-        self.with_outbox(move |outbox| outbox.acknowledge(end)).await
-    }
-
-    /// One attempt to deliver records of this segment.
-    async fn send(
-        self: &Arc<Self>,
-        records: &[Record],
-        segment: u64,
-        to: NodeId,
-    ) -> Result<(), MeshError> {
-        if let Some(lowest) = self.with_outbox(move |outbox| Ok(outbox.needs_ids(segment))).await? {
-            let first_id = self.reserve_ids(lowest, to).await?.max(lowest);
-            let number = move |outbox: &mut Outbox| {
-                outbox.set_first_id(segment, first_id);
+    /// If the outbox is empty, it waits for a message instead.
+    async fn take_next_step(self: &Arc<Self>, receiver: &mut NodeId) -> Result<(), MeshError> {
+        let next_step = |outbox: &mut Outbox| outbox.next_step(Time(now_ns()), unix_now());
+        match self.with_outbox(next_step).await? {
+            None => {
+                self.appended.notified().await;
                 Ok(())
-            };
-            self.with_outbox(number).await?;
-        }
+            }
+            Some(Step::ReserveIds { segment, lowest }) => {
+                let first_id = self.ask_receiver(receiver, |to| self.reserve_ids(lowest, to)).await;
+                let number = move |outbox: &mut Outbox| {
+                    outbox.set_first_id(segment, first_id.max(lowest));
+                    Ok(())
+                };
+                self.with_outbox(number).await
+            }
+            Some(Step::Deliver { records, end }) => {
+                let deliver = |to| {
+                    call::<()>(
+                        &self.client,
+                        Target::Board(to),
+                        &self.name,
+                        &records,
+                        ACK_TIMEOUT,
+                        false,
+                    )
+                };
+                self.ask_receiver(receiver, deliver).await;
 
-        let offset = self.with_outbox(|outbox| Ok(outbox.id_offset())).await?;
-        let records: Vec<_> =
-            records.iter().map(|(id, json)| (id.saturating_add(offset), json)).collect();
-        call(&self.client, Target::Board(to), &self.name, &records, ACK_TIMEOUT, false).await
+                let this = self.clone();
+                let acknowledge = move |outbox: &mut Outbox| {
+                    outbox.acknowledge(end).map(|()| this.note_backlog(outbox, false))
+                };
+                self.with_outbox(acknowledge).await
+            }
+        }
     }
 
     async fn reserve_ids(&self, lowest: u64, receiver: NodeId) -> Result<u64, MeshError> {
@@ -149,8 +249,29 @@ impl Sender {
         call(&self.client, Target::Board(receiver), &name, &lowest, ACK_TIMEOUT, false).await
     }
 
-    /// Begins with `receiver`, and leaves there the board that has acknowledged.
-    async fn deliver(self: &Arc<Self>, records: &[Record], segment: u64, receiver: &mut NodeId) {
+    /// Repeats a request until a receiver answers, and shows a long wait in `status`.
+    async fn ask_receiver<T, F: Future<Output = Result<T, MeshError>>>(
+        &self,
+        receiver: &mut NodeId,
+        ask: impl Fn(NodeId) -> F,
+    ) -> T {
+        let mut attempts = std::pin::pin!(self.try_receivers(receiver, ask));
+        if let Ok(answer) = timeout(WAIT_SHOWN, &mut attempts).await {
+            return answer;
+        }
+
+        self.set_condition(&self.is_waiting, true);
+        let answer = attempts.await;
+        self.set_condition(&self.is_waiting, false);
+        answer
+    }
+
+    /// Begins with `receiver`, and leaves there the board that has answered.
+    async fn try_receivers<T, F: Future<Output = Result<T, MeshError>>>(
+        &self,
+        receiver: &mut NodeId,
+        ask: impl Fn(NodeId) -> F,
+    ) -> T {
         let mut boards = self.client.application.boards.subscribe();
         let receives = |board: &Board| board.is_up && board.meta.contains_key(&self.name);
         let mut delay = RETRY_MIN;
@@ -171,8 +292,8 @@ impl Sender {
                 sleep(LAST_ACK).await;
             };
             tokio::select! {
-                result = self.send(records, segment, *receiver) => match result {
-                    Ok(()) => return,
+                result = ask(*receiver) => match result {
+                    Ok(answer) => return answer,
                     Err(error) => tracing::debug!(%error, "a batch is sent again"),
                 },
                 () = is_gone => {}

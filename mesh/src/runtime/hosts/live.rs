@@ -47,6 +47,8 @@ pub(crate) struct Start {
     pub(crate) signals_ready: bool,
     /// The highest version of a state that this program reads.
     pub(crate) version: u32,
+    /// Whether the service writes its folder itself, through a file server. It then makes no checkpoints.
+    pub(crate) has_log: bool,
     pub(crate) valid_until: u64,
     pub(crate) reports: mpsc::Sender<(Instance, Report)>,
     pub(crate) wake: Arc<OwnedFd>,
@@ -208,6 +210,10 @@ impl Live {
 
     /// Makes the service write its state into its folder. Blocks.
     pub(crate) fn checkpoint(&self) -> Result<(), FreezeError> {
+        if self.start.has_log {
+            return Ok(());
+        }
+
         let write = || -> Result<(), Fault> {
             let mut out = Checkpoint::begin(&self.start.folder)?;
             self.service.checkpoint(&mut out)?;

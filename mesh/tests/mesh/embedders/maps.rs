@@ -5,11 +5,30 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use hedgerow::Meshes;
-use hedgerow::mesh::{LeasePreset, MeshError};
+use hedgerow::mesh::{LeasePreset, Limit, Map, MeshError};
 
 use super::in_memory;
 
 const LONG: Duration = Duration::from_secs(90);
+
+fn numbers(meshes: &Meshes, board: usize) -> Map<u32> {
+    meshes[board].map("m").unwrap().timeout(LONG)
+}
+
+/// Waits until the standby of the maps has each write. Returns the board that runs them.
+async fn until_protected(meshes: &Meshes) -> usize {
+    numbers(meshes, 0).get("a").await.unwrap();
+    let protected = async {
+        loop {
+            let maps = meshes[0].services().await.unwrap().remove(0);
+            if maps.fsync_state() == Some(hedgerow::mesh::FsyncState::Protected) {
+                return meshes.position(&maps.active).unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(LONG, protected).await.unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_board_keeps_its_map_through_a_crash() {
@@ -61,7 +80,7 @@ async fn a_value_that_the_standby_lacks_is_neither_confirmed_nor_read() {
     let mut meshes = in_memory(2).await;
     let patient = meshes[0].map::<u8>("m").unwrap().timeout(Duration::from_secs(90));
     patient.put("a", &1).await.unwrap();
-    let active = meshes.position(&meshes[0].services().await.unwrap()[0].active).unwrap();
+    let active = until_protected(&meshes).await;
     let map = meshes[active].map::<u8>("m").unwrap().timeout(Duration::from_millis(500));
     meshes.cut(&[active]);
     map.put("a", &2).await.unwrap_err();
@@ -93,4 +112,100 @@ async fn a_watch_becomes_fresh_over_a_slow_link() {
     meshes.degrade(far, Duration::from_millis(2200), 0);
     let changes = map.watch("a").take(2).map(|it| it.unwrap().is_stale);
     assert_eq!(changes.collect::<Vec<_>>().await, [true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_watches_and_transactions_continue_through_a_takeover() {
+    let mut meshes = in_memory(3).await;
+    let active = until_protected(&meshes).await;
+    meshes.inject_faults(Duration::ZERO).await.unwrap();
+    let map = numbers(&meshes, (active + 1) % 3);
+
+    let first = map.transaction().put("job/1", &1).put("job/2", &2).put("other", &3);
+    let version = first.commit().await.unwrap().unwrap();
+    let mut changes =
+        map.watch_prefix("job/").map(|it| it.map(|(key, it)| (key, it.value)).unwrap());
+    assert_eq!(changes.next().await, Some(("job/1".into(), Some(1))));
+    assert_eq!(changes.next().await, Some(("job/2".into(), Some(2))));
+
+    meshes.crash(active);
+    let claim =
+        |version| map.transaction().expect("job/1", version).remove("job/1").put("done", &1);
+    assert_eq!(claim(version + 1).commit().await.unwrap(), None);
+    assert!(claim(version).commit().await.unwrap() > Some(version));
+    assert_eq!(changes.next().await, Some(("job/1".into(), None)));
+
+    map.clone().expiring(Duration::from_secs(3)).put("job/3", &3).await.unwrap();
+    assert_eq!(changes.next().await, Some(("job/3".into(), Some(3))));
+    assert_eq!(changes.next().await, Some(("job/3".into(), None)));
+    let keys = map.list("").await.unwrap().into_iter().map(|(key, _)| key);
+    assert!(keys.eq(["done", "job/2", "other"]));
+
+    let large = (0..129).fold(map.transaction(), |all, key| all.put(&key.to_string(), &key));
+    assert!(matches!(large.commit().await, Err(MeshError::Limit(Limit::TransactionKeys))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_watches_leave_calls_and_leaders_alone() {
+    let meshes = Meshes::builder(2).leases(LeasePreset::Wan).start().await.unwrap();
+    let board = 1 - until_protected(&meshes).await;
+    let map = numbers(&meshes, board);
+
+    let mut watches = Vec::from_iter((0..5000).map(|key| map.watch(&key.to_string())));
+    for watch in &mut watches {
+        assert_eq!(watch.next().await.unwrap().unwrap().value, None);
+    }
+    meshes[board].lead("pump").await.unwrap();
+    map.put("4999", &1).await.unwrap();
+    assert_eq!(watches[4999].next().await.unwrap().unwrap().value, Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_fences_its_leader_and_releases_the_name() {
+    let mut meshes = Meshes::builder(3).leases(LeasePreset::Wan).start().await.unwrap();
+    assert_eq!(meshes[0].leader("pump").await.unwrap(), None);
+    let board = until_protected(&meshes).await;
+    let other = (board + 1) % 3;
+
+    let first = meshes[board].lead("pump").await.unwrap();
+    let known = meshes[other].leader("pump").await.unwrap().unwrap();
+    assert_eq!((known.board, known.epoch), (Some(meshes[board].id()), first.epoch()));
+
+    // Without the release, the name would stay taken for the 12 s of its lease.
+    meshes.shutdown(board).await;
+    assert!(first.time_left().is_zero());
+    assert_eq!(meshes[other].leader("pump").await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_standby_continues_when_a_file_of_the_maps_is_damaged() {
+    let mut meshes = Meshes::builder(3).leases(LeasePreset::Wan).start().await.unwrap();
+    numbers(&meshes, 0).put("a", &1).await.unwrap();
+    let active = until_protected(&meshes).await;
+    numbers(&meshes, 0).put("b", &2).await.unwrap();
+
+    meshes.crash(active);
+    let path = meshes[active].data_dir().join("services/hedgerow-maps/state/log-1");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[10] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+    meshes.restart(active).await.unwrap();
+
+    let values = numbers(&meshes, active).list("").await.unwrap();
+    assert!(values.iter().map(|(_, entry)| entry.value).eq([Some(1), Some(2)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_number_arrives_exactly_or_is_refused() {
+    let meshes = Meshes::builder(1).auto_leases().start().await.unwrap();
+    let map = meshes[0].map::<f64>("m").unwrap().timeout(LONG);
+    for number in (1..50).map(|it| f64::from(it).sqrt() * 9.0 / 5.0 + 32.0) {
+        map.put("a", &number).await.unwrap();
+        assert_eq!(map.get("a").await.unwrap().value, Some(number));
+    }
+
+    assert!(matches!(map.put("a", &f64::INFINITY).await, Err(MeshError::Json(_))));
+    let sent = meshes[0].queue("q").unwrap().send(&[1.0, f64::NAN]).await;
+    assert!(matches!(sent, Err(MeshError::Json(_))));
+    meshes[0].topic("t").unwrap().publish(&f32::NAN).await.unwrap_err();
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
-use hedgerow::mesh::{Limit, MeshError};
+use hedgerow::mesh::{LeasePreset, Limit, MeshError};
 use hedgerow::{Meshes, NodeId};
 
 use super::in_memory;
@@ -19,7 +19,6 @@ async fn messages_wait_through_a_restart_and_come_again_until_they_are_acknowled
     assert!(matches!(queue.send(&0).await, Err(MeshError::Limit(Limit::OutboxBytes))));
     meshes.restart(1).await.unwrap();
     assert!(matches!(queue.send(&0).await, Err(MeshError::Gone)));
-    meshes[1].queue::<u32>("q").unwrap();
     let mut batches = meshes[0].queue::<u32>("q").unwrap().receive().unwrap();
     let (dropped, mut arrived) = (batches.next().await.unwrap().messages().to_vec(), Vec::new());
     while arrived.len() < all.len() {
@@ -30,6 +29,34 @@ async fn messages_wait_through_a_restart_and_come_again_until_they_are_acknowled
     }
     assert!(arrived.starts_with(&dropped) && arrived.is_sorted_by(|a, b| a.id < b.id));
     assert!(arrived.into_iter().map(|it| it.value.unwrap()).eq(all));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_outbox_shows_on_each_board_and_keeps_its_board_from_leaving() {
+    let meshes = Meshes::builder(2).leases(LeasePreset::Wan).start().await.unwrap();
+    let until_reported = async |is_expected: bool| {
+        let is_full =
+            |it: &hedgerow::mesh::MeshProblem| it.code == "outbox-full" && it.subject == "board-1";
+        while meshes[0].status().await.unwrap().problems.unwrap().iter().any(is_full) != is_expected
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+
+    // Of these calls, which share their syncs, exactly the first ten fit.
+    let queue = meshes[1].queue::<&str>("q").unwrap();
+    queue.set_capacity(10 * (35 + 6));
+    let sent = futures::future::join_all((0..20).map(|_| queue.send(&"text"))).await;
+    assert!(sent.iter().map(Result::is_ok).eq((0..20).map(|index| index < 10)));
+    until_reported(true).await;
+    let refusal = meshes[1].leave().await.unwrap_err();
+    assert!(matches!(refusal, MeshError::Refused { code, .. } if code == "outbox-not-empty"));
+
+    // A receiver that expects another type still gets the bytes.
+    let batch = meshes[0].queue::<u32>("q").unwrap().receive().unwrap().next().await.unwrap();
+    assert!(batch.messages().iter().all(|it| it.value.is_err() && it.json == r#""text""#));
+    batch.ack();
+    until_reported(false).await;
 }
 
 #[derive(Default)]
