@@ -133,6 +133,14 @@ enum Command {
     Lab(hedgerow_lab::experiments::Arguments),
     /// Spreads a signed release, and prints the time and the traffic.
     Updates(hedgerow_netsim_updates::Arguments),
+    /// Runs maps, leaders and queues under random faults, one schedule for each seed.
+    Messaging {
+        /// The seeds, without the last one.
+        #[arg(long, default_value = "0..2000", value_parser = seeds)]
+        seeds: Range<u64>,
+        #[command(flatten)]
+        arguments: hedgerow_netsim_messaging::Arguments,
+    },
 }
 
 #[derive(clap::Args)]
@@ -234,13 +242,16 @@ fn execute(command: Command) -> Result<bool> {
         Command::Golden { write } => golden(write),
         Command::Exam(arguments) => examine(arguments),
         Command::Lab(arguments) => arguments.run(),
-        Command::Updates(arguments) => {
-            let result = arguments.run();
-            let (Ok(report) | Err(report)) = &result;
-            outln!("{report}");
-            Ok(result.is_ok())
-        }
+        Command::Updates(arguments) => Ok(print_report(&arguments.run())),
+        Command::Messaging { seeds, arguments } => Ok(print_report(&arguments.run(seeds))),
     }
+}
+
+/// Returns true if no check failed.
+fn print_report(result: &Result<String, String>) -> bool {
+    let (Ok(report) | Err(report)) = result;
+    outln!("{report}");
+    result.is_ok()
 }
 
 /// Runs the mutation tests. Returns true if enough mutants were detected.
