@@ -51,7 +51,7 @@ fn is_for_other_mount(call: Call, connection: u32) -> Option<bool> {
     let id: u32 = facts.lines().find_map(|it| it.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
     let mount = Mount::parse_all(read("mountinfo")?).into_iter().find(|it| it.id == id)?;
 
-    // The root of a container may keep its changes in the state folder.
+    // A service may mount an overlay that keeps its changes in a volume.
     Some(mount.device != (0, connection) && mount.kind != "overlay")
 }
 

@@ -32,6 +32,24 @@ fn the_card_of_the_standby_has_every_acknowledged_write() {
     }
 }
 
+/// Fails if `syncfs` does not reach the file server.
+#[test]
+fn the_card_of_the_standby_has_each_write_before_a_syncfs() {
+    let syncfs = "assert __import__('ctypes').CDLL(None).syncfs(data) == 0";
+    let writer = include_str!("power_cuts/synced_writer.py");
+    assert!(writer.contains("os.fdatasync(data)"));
+    let Some(mut test) = Setup::with(&writer.replace("os.fdatasync(data)", syncfs), &[]) else {
+        return;
+    };
+
+    let (active, standby) = test.until_protected();
+    test.mesh.card(standby).set_health(Health::Stalled);
+    // Time for a false acknowledgement to reach the writer. A correct program passes with any pause.
+    sleep(Duration::from_secs(1));
+    test.mesh.cut_power(&[active, standby], Unflushed::Lost);
+    test.boot_and_verify(&[standby]);
+}
+
 #[test]
 fn a_blackout_with_torn_writes_loses_no_acknowledged_write() {
     let Some(mut test) = Setup::new() else { return };

@@ -35,6 +35,27 @@ fn a_container_has_the_system_calls_and_the_masks_of_docker_unless_its_file_says
 }
 
 #[test]
+fn a_sync_of_a_volume_in_a_container_waits_like_an_fsync() {
+    let Some(shells) = Shells::new(2, "") else { return };
+    shells.write("saver", &[("saver", "'named:/data'", "")]);
+    let file = shells.path("saver/compose.yaml");
+    let text = fs::read_to_string(&file).unwrap() + "x-hedgerow: {replicate: {fsync: strict}}\n";
+    fs::write(file, text).unwrap();
+    hedgerow_testkit::finish(shells.command_run("saver", &[]), "").json();
+    shells.until("saver", "it is protected", |it| it["fsync"] == "protected");
+
+    let standby =
+        &shells.boards[hedgerow_testkit::board_number(&shells.service("saver")["standby"])];
+    let save =
+        "(echo kept > /data/note; busybox sync -f /data && echo > /talk/saved) > /dev/null 2>&1 &";
+    standby.signal(Signal::STOP);
+    shells.inside("saver", &format!("{save} sleep 1; busybox sync -f /proc"));
+    assert!(!shells.path("talk/saved").exists());
+    standby.signal(Signal::CONT);
+    until("the sync returns", || shells.path("talk/saved").exists());
+}
+
+#[test]
 fn a_frozen_container_dies_on_a_board_with_only_cgroup_v1() {
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
     if !fs::exists(FREEZER).unwrap() {

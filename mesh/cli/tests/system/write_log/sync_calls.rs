@@ -4,7 +4,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
-use hedgerow_testkit::{skip, until};
+use hedgerow_testkit::until;
 use serde_json::json;
 
 use super::Cluster;
@@ -21,11 +21,6 @@ exec sleep 600
 #[test]
 fn a_sync_of_the_service_or_of_exec_waits_for_the_standby() {
     let Some(mut cluster) = Cluster::new() else { return };
-    let version = rustix::system::uname().release().to_string_lossy().into_owned();
-    if version.split('.').map_while(|it| it.parse::<u32>().ok()).lt([5, 19]) {
-        return skip("needs Linux 5.19");
-    }
-
     let reports = cluster.reports.path().to_owned();
     let text = format!(
         "name = 'syncs'\ncommand = {}\nstate = 'state'\nreplicate.fsync = 'strict'\n\
