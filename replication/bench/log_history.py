@@ -1,16 +1,24 @@
-"""What the history costs: PostgreSQL with it and without it, on one board and on three."""
+"""What the history costs and gives: PostgreSQL with it and without it, and the way back from a `DROP TABLE`."""
 
+import shutil
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from datetime import UTC, datetime
 from functools import partial
 
 from log_plan import Plan, interleaved
 from log_postgres import JOBS, answers, client, start_script, transactions_of
-from testbed import Testbed, testbed, until
+from log_volume import agent_mb
+from testbed import Failure, Testbed, testbed, until
 
 PORTS = {"with": 5440, "without": 5441}
 NO_HISTORY = {"keep_states.hourly": 0, "keep_states.daily": 0}
 STEADY_RATE = 25
 DAY_S = 24 * 3600
+TABLES = 10
+# With its share of the page, a row has a kilobyte.
+FILL = "CREATE TABLE t{} AS SELECT n, repeat(md5(n::text), 30) AS text FROM generate_series(1, {}) n"
 
 
 def start_servers(boards: Testbed, plan: Plan) -> None:
@@ -32,29 +40,67 @@ def rate(boards: Testbed, plan: Plan, job: str, name: str) -> float:
     return transactions_of(PORTS[name], f"--time={plan.seconds or 5}", *JOBS[job])
 
 
-def bytes_a_day(boards: Testbed, seconds: int) -> float:
-    def kept() -> int:
-        instances = (it for board in boards.ask("b1", "df")["boards"] for it in board["instances"])
-        return sum(it["history_bytes"] or 0 for it in instances if it["instance"] == "with")
-
-    # After a checkpoint, PostgreSQL writes each page whole. By default, it makes one every five minutes.
-    client("psql", PORTS["with"], "-Xc", "CHECKPOINT")
-    boards.order("b1", "checkpoint", "with")
-    before = kept()
-    transactions_of(PORTS["with"], f"--time={seconds}", f"--rate={STEADY_RATE}")
-    client("psql", PORTS["with"], "-Xc", "CHECKPOINT")
-    return (kept() - before) * DAY_S / seconds
-
-
 def history(plan: Plan) -> Iterator[str]:
     for count in (1, 3):
         with testbed(plan.program, "history", plan.preset) as boards:
             boards.form(count)
             start_servers(boards, plan)
-            seconds = 5 if plan.is_quick else 300
-            gigabytes = bytes_a_day(boards, seconds) / 1e9
-            yield f"boards: {count}, {STEADY_RATE} transactions a second: {gigabytes:.1f} GB a day, extrapolated from {seconds} s"
-
             for job in plan.jobs:
                 rates = interleaved(job, list(PORTS), plan.rounds or 5, partial(rate, boards, plan, job))
                 yield f"boards: {count}, {job}: {rates['with']:.0f}/s, {rates['with'] / rates['without']:.2f} × without a history"
+
+
+def day(plan: Plan) -> Iterator[str]:
+    def kept() -> int:
+        instances = (it for board in boards.ask("b1", "df")["boards"] for it in board["instances"])
+        return sum(it["history_bytes"] or 0 for it in instances if it["instance"] == "with")
+
+    with testbed(plan.program, "day", plan.preset) as boards:
+        boards.form(1)
+        start_servers(boards, plan)
+        # After a checkpoint, PostgreSQL writes each page whole. By default, it makes one every five minutes.
+        client("psql", PORTS["with"], "-Xc", "CHECKPOINT")
+        boards.order("b1", "checkpoint", "with")
+        before, seconds = kept(), plan.seconds or 300
+        transactions_of(PORTS["with"], f"--time={seconds}", f"--rate={STEADY_RATE}")
+        client("psql", PORTS["with"], "-Xc", "CHECKPOINT")
+        gigabytes = (kept() - before) * DAY_S / seconds / 1e9
+        yield f"{STEADY_RATE} transactions a second: {gigabytes:.1f} GB a day, extrapolated from {seconds} s"
+
+
+def drop(plan: Plan) -> Iterator[str]:
+    port, rows = PORTS["with"], 5000 if plan.is_quick else 440_000
+    with testbed(plan.program, "drop", plan.preset) as boards:
+        boards.give_disks("7200M")
+        boards.form(1)
+        *shell, script = start_script("state/data", port)
+        # The tables are then written once.
+        command = [*shell, f"{script} -c wal_level=minimal -c max_wal_senders=0"]
+        boards.run_service("with", command, {"engine": "log"}, "postgres")
+        until("the server answers", partial(answers, port))
+        for table in range(TABLES):
+            client("psql", port, "-Xc", FILL.format(table, rows))
+        client("psql", port, "-Xc", "VACUUM", "-c", "CHECKPOINT")
+        boards.order("b1", "checkpoint", "with")
+        disk = shutil.disk_usage(boards.place / "b1")
+
+        # Only the log has this row.
+        client("psql", port, "-Xc", "INSERT INTO t0 VALUES (0)")
+        time.sleep(2)
+        moment = f"{datetime.now(UTC):%FT%TZ}"
+        time.sleep(2)
+        client("psql", port, "-Xc", "DROP TABLE t0", "-c", "CHECKPOINT")
+
+        began, samples = time.monotonic(), [agent_mb(boards)]
+        with ThreadPoolExecutor() as pool:
+            restored = pool.submit(boards.order, "b1", "restore", "with", "--at", moment, "--yes")
+            while not wait([restored], timeout=0.2).done:
+                samples.append(agent_mb(boards))
+            restored.result()
+        until("the server answers again", partial(answers, port))
+        seconds = time.monotonic() - began
+
+        if (found := int(client("psql", port, "-XAtc", "SELECT count(*) FROM t0"))) != rows + 1:
+            raise Failure(f"the table has {found} rows, not {rows + 1}")
+        used = f"{disk.used / 1e9:.1f} GB, {disk.used / (disk.used + disk.free):.0%} of the disk"
+        yield f"a tenth of {used}: back after {seconds:.1f} s; the agent had at most {max(samples):.0f} MB"

@@ -23,6 +23,8 @@ PARTS = {
     "files": log_files.files,
     "port": log_costs.port,
     "history": log_history.history,
+    "day": log_history.day,
+    "drop": log_history.drop,
     "large": log_files.large,
     "wear": log_files.wear,
     "memory": log_files.memory,
