@@ -148,12 +148,15 @@ impl Collector {
         let mut totals = self.totals();
         let total = totals.entry(batch.sender().to_string()).or_default();
         for message in batch.messages() {
-            if Some(message.id) > total.last_id
-                && let Ok(Reading { board, unix_us, celsius }) = &message.value
-            {
-                let (count, sum) = (total.count + 1, total.sum + celsius);
-                *total = Total { board: board.clone(), count, sum, last_id: Some(message.id) };
-                tracing::debug!("counted {board} {unix_us} as {count}");
+            match &message.value {
+                _ if Some(message.id) <= total.last_id => {}
+                Ok(Reading { board, unix_us, celsius }) => {
+                    let (count, sum) = (total.count + 1, total.sum + celsius);
+                    *total = Total { board: board.clone(), count, sum, last_id: Some(message.id) };
+                    tracing::debug!("counted {board} {unix_us} as {count}");
+                }
+                // The acknowledgement deletes the only other copy.
+                Err(why) => tracing::error!("cannot read the reading {:?}: {why}", message.json),
             }
         }
     }
