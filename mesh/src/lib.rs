@@ -19,8 +19,8 @@
 //! | deliver readings through outages and power cuts | [`Mesh::queue`] |
 //! | ask a board or a service | [`Mesh::call`], [`Mesh::client`], [`Mesh::serve`] |
 //! | send many bytes | [`Mesh::open`], [`Mesh::accept`] |
-//! | share settings | [`Mesh::map`] |
-//! | elect a leader | [`Mesh::lead`] |
+//! | share settings and other small data: list, watch, expire, write several keys at once | [`Mesh::map`] |
+//! | elect a leader, or ask who leads | [`Mesh::lead`], [`Mesh::leader`] |
 //! | install signed releases of files, or of your program | [`Mesh::updates`] |
 //! | run a part of your program on one board at a time | [`Mesh::service`] and [`Hosted`] |
 //! | find the board that runs a service | [`Mesh::resolve`] |
@@ -96,6 +96,8 @@ mod board;
 #[doc(hidden)]
 pub mod client;
 mod compat;
+#[cfg(feature = "membership")]
+pub mod details;
 #[cfg(feature = "control")]
 #[doc(hidden)]
 pub mod federation;
@@ -124,10 +126,27 @@ mod updates;
 #[cfg(feature = "workloads")]
 pub mod workload;
 
-/// Errors of starting and running a board.
+/// Errors of starting and running a board, and the causes inside of [`MeshError`].
 #[cfg(feature = "membership")]
 pub mod error {
+    pub use hedgerow_core::base::codec::CodecError;
+    pub use hedgerow_core::base::extensions::ExtensionError;
+    pub use hedgerow_core::interface::journal::ScanError;
+    pub use hedgerow_core::node::RecoverError;
+    pub use hedgerow_core::service::containers::ContainersError;
+    pub use hedgerow_core::service::health::HealthError;
+    pub use hedgerow_core::service::job::JobError;
+    pub use hedgerow_core::service::placement::PlacementError;
+    pub use hedgerow_core::service::scaling::ScalingError;
+    pub use hedgerow_core::service::spec::SpecError;
+    pub use hedgerow_core::trust::ticket::{ChainError, TicketError};
+    #[cfg(feature = "net")]
+    pub use hedgerow_shim::{client::ClientError, instance::InstanceError, process::RuntimeError};
+
+    pub use crate::agent::ListenError;
     pub use crate::agent::error::{Gone, RunError, StartError};
+    pub use crate::board::home::HomeError;
+    pub use crate::board::journal::JournalError;
 }
 
 #[doc(hidden)]

@@ -50,6 +50,7 @@ pub use hedgerow_core::interface::views::{BoardState, FsyncState, LinkState, Ser
 pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
 pub use hedgerow_core::service::order::Action;
 pub use hedgerow_core::trust::record::Class;
+pub use hedgerow_core::trust::remote::Access;
 pub use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
 pub use hedgerow_network::publish::{RouteTarget, RouteView};
