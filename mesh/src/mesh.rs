@@ -81,7 +81,7 @@ pub use self::resolve::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
 pub use self::stream::{Listener, PeerStream};
-pub use self::topic::{Heard, PublishError, Subscriber, Topic};
+pub use self::topic::{Heard, PublishError, Publishable, Raw, Readable, Subscriber, Topic};
 #[cfg(feature = "net")]
 pub use self::updates::Update;
 use crate::agent::{Client, Node};

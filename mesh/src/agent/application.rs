@@ -54,6 +54,9 @@ impl Feed {
         let is_record = matches!(effect, TopicEffect::Meta(..));
         match effect {
             TopicEffect::Delivery(delivery) => self.0.topics.deliver(&delivery, false),
+            TopicEffect::Retained(from, topic, message) => {
+                self.0.topics.on_retained(from, &topic, message);
+            }
             TopicEffect::Meta(node, meta) => {
                 self.0.boards.send_modify(|all| all.entry(node).or_default().meta = meta)
             }

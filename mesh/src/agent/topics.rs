@@ -3,13 +3,15 @@
 mod flush;
 mod mailbox;
 mod outgoing;
+mod retained;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::machine::Time;
-use hedgerow_core::interface::topics::{Delivery, TopicInput};
+use hedgerow_core::interface::topics::{Delivery, Retained, TopicInput};
 use hedgerow_core::node::Node;
 use hedgerow_core::wire::topics::{Body, PATTERNS_MAX, Profile, TopicName, is_match};
 use hedgerow_sys::clock::now_ns;
@@ -18,7 +20,9 @@ use tokio::time::Instant;
 
 use self::flush::Backlog;
 pub(crate) use self::mailbox::{Mailbox, Published};
-use self::outgoing::Outgoing;
+use self::outgoing::{Outgoing, Run};
+pub(crate) use self::outgoing::{Request, Retain};
+pub(crate) use self::retained::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX};
 
 /// How long one read of the past events subscribes to all topics.
 #[cfg(feature = "control")]
@@ -41,6 +45,8 @@ struct State {
     unacknowledged_batches: usize,
     has_published: bool,
     subscriptions: Vec<Subscription>,
+    own_retained: retained::Own,
+    copies: retained::Copies,
     /// Each follower of the events has a clone.
     followers: Arc<()>,
     polled_until: Option<Time>,
@@ -63,17 +69,22 @@ struct Subscription {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
     Full,
+    TooManyRetained,
     NotRunning,
     Gone,
 }
 
 impl Topics {
-    /// Takes `body`, unless it returns an error.
-    pub(crate) fn publish(&self, topic: &TopicName, body: &mut Body) -> Result<(), Refusal> {
+    /// Takes `request`, unless it returns an error.
+    pub(crate) fn publish(
+        &self,
+        topic: &TopicName,
+        request: &mut Option<Request>,
+    ) -> Result<(), Refusal> {
         let mut state = self.state();
         state.refusal.map_or(Ok(()), Err)?;
         state.has_published = true;
-        state.outgoing.push(topic, body).then(|| self.changed.notify_one()).ok_or(Refusal::Full)
+        state.outgoing.push(topic, request).then(|| self.changed.notify_one()).ok_or(Refusal::Full)
     }
 
     pub(crate) fn has_published(&self) -> bool {
@@ -92,12 +103,17 @@ impl Topics {
     }
 
     pub(crate) fn subscribe(&self, pattern: TopicName, wants_own: bool) -> Arc<Mailbox> {
-        let (mailbox, since) = (Arc::<Mailbox>::default(), Time(now_ns()));
-        let subscription =
-            Subscription { pattern, wants_own, since, mailbox: Arc::downgrade(&mailbox) };
+        let mailbox = Arc::<Mailbox>::default();
         self.change(|state| match state.refusal {
             Some(Refusal::Gone) => mailbox.close(),
-            _ => state.subscriptions.push(subscription),
+            _ => {
+                // The time is read under the lock, so no message is both among the retained ones and later than this.
+                let since = Time(now_ns());
+                let subscription =
+                    Subscription { pattern, wants_own, since, mailbox: Arc::downgrade(&mailbox) };
+                mailbox.push(0, &state.retained_for(&subscription));
+                state.subscriptions.push(subscription);
+            }
         });
         mailbox
     }
@@ -137,10 +153,21 @@ impl Topics {
             // More may wait, and the node may be flushed already.
             self.changed.notify_one();
         }
-        for (topic, bodies) in runs {
-            let own = Delivery::new(node.id(), topic, now, bodies);
-            state.deliver(&own, true);
-            inputs.push(TopicInput::Publish(own.topic, own.bodies));
+        for (topic, run) in runs {
+            match run {
+                Run::Publish(bodies) => {
+                    let own = Delivery::new(node.id(), topic, now, bodies);
+                    state.deliver(&own, true);
+                    inputs.push(TopicInput::Publish(own.topic, own.bodies));
+                }
+                Run::Retain(Retain { body, answer }) => {
+                    let mut own = Delivery::new(node.id(), topic, now, Vec::from_iter(body));
+                    let result = state.retain(&own);
+                    inputs.extend(result.map(|()| TopicInput::Retain(own.topic, own.bodies.pop())));
+                    // The caller may have stopped waiting.
+                    let _ = answer.send(result);
+                }
+            }
         }
         inputs
     }
@@ -149,9 +176,15 @@ impl Topics {
         self.state().deliver(delivery, is_own);
     }
 
+    pub(super) fn on_retained(&self, from: NodeId, topic: &str, message: Option<Retained>) {
+        self.state().on_retained(from, topic, message);
+    }
+
     pub(super) fn close(&self) {
         let mut state = self.state();
         state.refusal = Some(Refusal::Gone);
+        // That wakes the callers that wait for an answer.
+        state.outgoing = Outgoing::default();
         state
             .subscriptions
             .drain(..)
@@ -195,14 +228,67 @@ impl State {
             || self.polled_until > Some(Time(now_ns()))
             || patterns.len() > PATTERNS_MAX;
         (profile.patterns, profile.meta) = (List::capped(patterns), self.meta.clone());
-        (std::mem::replace(&mut self.profile, profile.clone()) != profile).then_some(profile)
+        if profile == self.profile {
+            return None;
+        }
+
+        // Without a subscription, this board would not learn that a copy is outdated.
+        self.copies.keep_topics(|topic| profile.wants(topic));
+        self.profile = profile.clone();
+        Some(profile)
+    }
+
+    /// Makes the message in `own` the retained one of this board, and delivers it here. Without a message, clears it.
+    fn retain(&mut self, own: &Delivery) -> Result<(), Refusal> {
+        self.refusal.map_or(Ok(()), Err)?;
+        let Some(body) = own.bodies.first() else {
+            self.own_retained.remove(&own.topic, own.from);
+            return Ok(());
+        };
+        if !self.own_retained.insert(&retained_message(own.from, &own.topic, body)) {
+            return Err(Refusal::TooManyRetained);
+        }
+        self.deliver(own, true);
+        Ok(())
+    }
+
+    /// Updates the copy, and gives it to the subscriptions that began after its publication.
+    fn on_retained(&mut self, from: NodeId, topic: &str, retained: Option<Retained>) {
+        if retained.as_ref().is_some_and(|it| it.is_repeat) && self.copies.contains(topic, from) {
+            return;
+        }
+        self.copies.remove(topic, from);
+        let Some(retained) = retained.filter(|_| self.profile.wants(topic)) else { return };
+
+        // Only a copy shows that a later arrival is a repeat. So a message without room for one counts as missed.
+        let message = [retained_message(from, topic, &retained.body)];
+        let (missed, messages) =
+            if self.copies.insert(&message[0]) { (0, &message[..]) } else { (1, &[][..]) };
+        for it in &self.subscriptions {
+            if it.since > retained.published
+                && is_match(&it.pattern, topic)
+                && let Some(mailbox) = it.mailbox.upgrade()
+            {
+                mailbox.push(missed, messages);
+            }
+        }
+    }
+
+    fn retained_for(&self, subscription: &Subscription) -> Vec<Published> {
+        let own = self.own_retained.iter().filter(|_| subscription.wants_own);
+        let all = own.chain(self.copies.iter());
+        all.filter(|it| is_match(&subscription.pattern, &it.topic)).cloned().collect()
     }
 
     fn deliver(&self, delivery: &Delivery, is_own: bool) {
         let messages = std::cell::LazyCell::new(|| {
             let (topic, from) = (Arc::<str>::from(&*delivery.topic), delivery.from);
-            let publish =
-                |body: &Body| Published { topic: topic.clone(), from, body: Arc::from(&**body) };
+            let publish = |body: &Body| Published {
+                topic: topic.clone(),
+                from,
+                body: Arc::from(&**body),
+                is_retained: false,
+            };
             Vec::from_iter(delivery.bodies.iter().map(publish))
         });
         for it in &self.subscriptions {
@@ -215,6 +301,10 @@ impl State {
             }
         }
     }
+}
+
+fn retained_message(from: NodeId, topic: &str, body: &[u8]) -> Published {
+    Published { topic: topic.into(), from, body: body.into(), is_retained: true }
 }
 
 #[cfg(test)]

@@ -16,6 +16,9 @@ pub enum TopicInput {
     Profile(Profile),
     /// Sends messages to the subscribers. Ask [`Node::can_publish`](crate::node::Node::can_publish) first.
     Publish(TopicName, Vec<Body>),
+    /// Publishes a message, and keeps it for later subscribers. `None` ends that.
+    #[doc(hidden)]
+    Retain(TopicName, Option<Body>),
 }
 
 /// News for the application.
@@ -26,6 +29,22 @@ pub enum TopicEffect {
     Delivery(Delivery),
     /// Another member has new metadata.
     Meta(NodeId, BTreeMap<String, String>),
+    /// The retained message of a publisher on a topic. `None`: it has none, or one that has not arrived here.
+    #[doc(hidden)]
+    Retained(NodeId, TopicName, Option<Retained>),
+}
+
+/// A message for the subscriptions that begin after it. Earlier ones get it in a [`Delivery`].
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Retained {
+    /// When it was published.
+    pub published: Time,
+    /// The message.
+    pub body: Body,
+    /// Whether the application may have it already.
+    pub is_repeat: bool,
 }
 
 /// The next messages of one publisher on one topic. Its times are too late by the time on the links.

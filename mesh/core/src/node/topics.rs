@@ -30,12 +30,16 @@ impl Node {
 
     pub(super) fn on_topics(&mut self, now: Time, input: TopicInput, out: &mut Effects) {
         match input {
-            TopicInput::Profile(profile) => self.topics.profiles.set_own(profile),
+            TopicInput::Profile(profile) => self.topics.profiles.set_own(profile, now),
             TopicInput::Publish(topic, bodies) if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
                 parts.topics.publish(&mut ctx, &topic, bodies, false);
             }
-            TopicInput::Publish(..) => {}
+            TopicInput::Retain(topic, body) if self.phase == Phase::Running => {
+                let (parts, mut ctx) = self.ctx(now, out);
+                parts.topics.retain(&mut ctx, &topic, body);
+            }
+            TopicInput::Publish(..) | TopicInput::Retain(..) => {}
         }
     }
 
@@ -47,7 +51,7 @@ impl Node {
         if self.withdraws() || self.is_asleep() {
             self.topics.profiles.postpone(now + QUIET_AFTER_WITHDRAWAL);
         }
-        if let Some(digest) = self.topics.profiles.take_change(self.me.id(), now) {
+        if let Some(digest) = self.topics.profiles.take_change(&self.me, now) {
             self.me.set_profile(digest);
             self.raise_incarnation(now, Incarnation(0), out);
         }

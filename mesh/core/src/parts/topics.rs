@@ -57,6 +57,20 @@ impl Topics {
         self.publisher.publish(ctx, &mut self.queues, topic, bodies, is_broadcast);
     }
 
+    /// Publishes a message, and keeps it for later subscribers. `None` ends that.
+    pub(crate) fn retain(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        topic: &TopicName,
+        body: Option<Body>,
+    ) {
+        self.reroute(ctx);
+        self.profiles.require_own(&ctx.me.id());
+        self.flood.publish(ctx, topic, body.as_slice());
+        self.publisher.open(ctx, topic, &self.profiles);
+        self.publisher.retain(ctx, &mut self.queues, topic, body);
+    }
+
     pub(crate) fn can_publish(&self, topic: &TopicName, now: Time) -> bool {
         self.queues.has_capacity(self.publisher.first_hops(topic), now)
     }
@@ -89,18 +103,30 @@ impl Topics {
                 let (sealed, targets) = (Arc::new(sealed), forward_to.into_vec());
                 next_hops.extend(tree::send(ctx, &mut self.queues, &sealed, targets, !is_detour));
             }
-            let is_event = batch.is_broadcast || self.profiles.own().wants_all;
-            if let Some(delivery) = self.positions.advance(batch, published) {
-                deliver(ctx, delivery, is_event);
-            }
+            self.accept(ctx, batch, published);
         }
         self.queues.acknowledge(ctx, from, data.number, next_hops);
+    }
+
+    /// Gives a batch to the application, unless it is a repeat.
+    fn accept(&mut self, ctx: &mut CallContext<'_>, mut batch: Batch, published: Time) {
+        let own = self.profiles.own();
+        // An event is news, and a retained message may be days old.
+        let is_old = batch.retained_body().is_some() && published < Time(own.all_since);
+        let is_event = batch.is_broadcast || own.profile.wants_all && !is_old;
+
+        batch.retained.take_if(|_| batch.serial.0 < self.profiles.started(ctx, &batch.from));
+        if let Some(delivery) = self.positions.advance(batch, published, ctx.out) {
+            deliver(ctx, delivery, is_event);
+        }
     }
 
     /// Follows the members and the links, and does what is due. Call it after each input.
     pub(crate) fn advance(&mut self, ctx: &mut CallContext<'_>) {
         for node in self.profiles.advance(ctx) {
             self.publisher.on_member(ctx, &mut self.queues, node, &self.profiles);
+            let started = self.profiles.started(ctx, &node);
+            self.positions.end_retained(node, started, ctx.out);
         }
         self.reroute(ctx);
         self.publisher.advance(ctx, &mut self.queues);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::base::bounded::{Blob, List, Text};
 use crate::base::id::{Digest16, Incarnation, NodeId, Signature};
+use crate::base::machine::Time;
 
 /// The most messages in one batch. Together, they are no longer than the longest message.
 pub const BATCH_MESSAGES_MAX: usize = 256;
@@ -46,6 +47,15 @@ pub(crate) struct Batch {
     /// Whether all members get it, whatever they subscribe to.
     pub(crate) is_broadcast: bool,
     pub(crate) bodies: List<Body, BATCH_MESSAGES_MAX>,
+    /// The offset of the retained message of this stream. That message has a batch of its own.
+    pub(crate) retained: Option<u64>,
+}
+
+impl Batch {
+    /// The retained message, if it is in this batch.
+    pub(crate) fn retained_body(&self) -> Option<&Body> {
+        self.bodies.first().filter(|_| self.retained == Some(self.offset))
+    }
 }
 
 /// A batch on one link.
@@ -87,8 +97,37 @@ pub struct Profile {
 }
 
 impl Profile {
-    pub(crate) fn wants(&self, topic: &str) -> bool {
+    /// Whether the board gets the messages of a topic.
+    #[doc(hidden)]
+    pub fn wants(&self, topic: &str) -> bool {
         self.wants_all || self.patterns.iter().any(|pattern| is_match(pattern, topic))
+    }
+}
+
+/// A profile as it travels. A board of wire version 5 reads and writes only the first field.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Announced {
+    pub(crate) profile: Profile,
+    /// When the subscription to each pattern began, and that to all topics, by the clock of their board. Other boards
+    /// only check whether such a time has changed, which shows a new subscription.
+    pub(crate) patterns_since: List<u64, PATTERNS_MAX>,
+    pub(crate) all_since: u64,
+    /// Batches of a lower incarnation belong to an earlier process, or precede its first retained message.
+    pub(crate) started: Incarnation,
+}
+
+impl Announced {
+    /// The start of the oldest subscription that matches a topic.
+    pub(crate) fn subscribed(&self, topic: &str) -> Option<Time> {
+        let matching = self.patterns().filter(|(pattern, _)| is_match(pattern, topic));
+        let all = self.profile.wants_all.then_some(self.all_since);
+        matching.map(|(_, since)| since).chain(all).min().map(Time)
+    }
+
+    /// Each pattern, with the start of its subscription.
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = (&TopicName, u64)> {
+        let times = self.patterns_since.iter().copied().chain(core::iter::repeat(0));
+        self.profile.patterns.iter().zip(times)
     }
 }
 

@@ -159,3 +159,7 @@ pub(crate) const WIRE_DRILL_RESULTS: u16 = 5;
 /// Below: that service commits whole states, and a board does not hold it once it has the log.
 #[doc(hidden)]
 pub const WIRE_MAP_LOG: u16 = 6;
+
+/// Retained messages on topics.
+/// Below: a subscriber gets such a message like any other, and only if it has subscribed before.
+pub(crate) const WIRE_RETAINS: u16 = 6;

@@ -41,7 +41,8 @@ impl Client {
                     let topic = format!("telemetry:{name}:{metric}");
                     if is_match(pattern, &topic) {
                         let body = value.to_string().into_bytes().into();
-                        mailbox.push(0, &[Published { topic: topic.into(), from, body }]);
+                        let topic = topic.into();
+                        mailbox.push(0, &[Published { topic, from, body, is_retained: false }]);
                     }
                 }
             }

@@ -17,6 +17,8 @@ pub(crate) struct Published {
     pub(crate) topic: Arc<str>,
     pub(crate) from: NodeId,
     pub(crate) body: Arc<[u8]>,
+    /// It was published before the subscription, and kept for it.
+    pub(crate) is_retained: bool,
 }
 
 /// A message, or a count of lost ones.

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use hedgerow_core::wire::topics::{Body, TopicName};
+use tokio::sync::oneshot;
+
+use super::Refusal;
 
 /// The messages of one topic, and of all.
 const TOPIC_MESSAGES_MAX: usize = 256;
@@ -10,9 +13,29 @@ const MESSAGES_MAX: usize = 1024;
 /// The node takes about so much between two other inputs.
 const ROUND_BYTES: usize = 64 << 10;
 
+/// What an application asks for on a topic.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Publish(Body),
+    Retain(Retain),
+}
+
+/// Replaces the retained message of a topic, or clears it.
+#[derive(Debug)]
+pub(crate) struct Retain {
+    pub(crate) body: Option<Body>,
+    pub(crate) answer: oneshot::Sender<Result<(), Refusal>>,
+}
+
+/// Consecutive requests for one topic, which the node takes at once.
+pub(super) enum Run {
+    Publish(Vec<Body>),
+    Retain(Retain),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    messages: VecDeque<(TopicName, Body)>,
+    messages: VecDeque<(TopicName, Request)>,
     counts: BTreeMap<TopicName, usize>,
 }
 
@@ -21,41 +44,51 @@ impl Outgoing {
         self.messages.len()
     }
 
-    /// Takes `body` if there is capacity.
-    pub(super) fn push(&mut self, topic: &TopicName, body: &mut Body) -> bool {
+    /// Takes `request` if there is capacity.
+    pub(super) fn push(&mut self, topic: &TopicName, request: &mut Option<Request>) -> bool {
         if self.messages.len() >= MESSAGES_MAX
             || self.counts.get(topic) >= Some(&TOPIC_MESSAGES_MAX)
         {
             return false;
         }
         *self.counts.entry(topic.clone()).or_default() += 1;
-        self.messages.push_back((topic.clone(), std::mem::take(body)));
+        self.messages.extend(request.take().map(|it| (topic.clone(), it)));
         true
     }
 
     /// The next messages of the topics that are ready, in runs of one topic.
-    pub(super) fn take(
-        &mut self,
-        is_ready: impl Fn(&TopicName) -> bool,
-    ) -> Vec<(TopicName, Vec<Body>)> {
+    pub(super) fn take(&mut self, is_ready: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Run)> {
         let blocked: Vec<_> = self.counts.keys().filter(|it| !is_ready(it)).cloned().collect();
-        let (mut runs, mut bytes) = (Vec::<(TopicName, Vec<Body>)>::new(), 0);
+        let (mut runs, mut bytes) = (Vec::new(), 0);
         if blocked.len() == self.counts.len() {
             return runs;
         }
-        self.messages.retain_mut(|(topic, body)| {
-            if bytes >= ROUND_BYTES || blocked.binary_search(topic).is_ok() {
-                return true;
+
+        for (topic, request) in std::mem::take(&mut self.messages) {
+            if bytes >= ROUND_BYTES || blocked.binary_search(&topic).is_ok() {
+                self.messages.push_back((topic, request));
+                continue;
             }
-            bytes += body.len();
-            self.counts.get_mut(topic).into_iter().for_each(|count| *count -= 1);
-            match runs.last_mut().filter(|last| last.0 == *topic) {
-                Some((_, bodies)) => bodies.push(std::mem::take(body)),
-                None => runs.push((topic.clone(), vec![std::mem::take(body)])),
+            bytes += request.bytes();
+            self.counts.get_mut(&topic).into_iter().for_each(|count| *count -= 1);
+            match (request, runs.last_mut()) {
+                (Request::Publish(body), Some((last, Run::Publish(bodies)))) if *last == topic => {
+                    bodies.push(body);
+                }
+                (Request::Publish(body), _) => runs.push((topic, Run::Publish(vec![body]))),
+                (Request::Retain(retain), _) => runs.push((topic, Run::Retain(retain))),
             }
-            false
-        });
+        }
         self.counts.retain(|_, count| *count > 0);
         runs
+    }
+}
+
+impl Request {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Publish(body) => body.len(),
+            Self::Retain(retain) => retain.body.as_ref().map_or(0, |body| body.len()),
+        }
     }
 }

@@ -1,9 +1,10 @@
-//! Topics under load, and metadata.
+//! Topics under load and faults, retained messages, raw bytes, and metadata.
 
 use std::time::Duration;
 
-use futures::StreamExt;
-use hedgerow::mesh::{Heard, Limit, MeshError};
+use futures::{FutureExt, StreamExt};
+use hedgerow::Mesh;
+use hedgerow::mesh::{Heard, Limit, MeshError, PublishError, Raw, Subscriber};
 
 use super::in_memory;
 
@@ -67,6 +68,102 @@ async fn a_board_that_was_away_learns_how_many_messages_it_has_missed() {
     tokio::time::sleep(super::Duration::from_secs(5)).await;
     meshes.heal();
     assert_eq!(heard.next().await, Some(Heard::Lagged(5)));
+}
+
+/// The topic and the value of the next message, and whether it is a retained one.
+async fn next(subscriber: &mut Subscriber<u32>) -> (String, u32, bool) {
+    match tokio::time::timeout(Duration::from_secs(60), subscriber.next()).await {
+        Ok(Some(Heard::Message(_, value))) => {
+            (subscriber.topic().to_owned(), value, subscriber.is_retained())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Whether a new subscription gets a message at once, from a copy on its board.
+fn has_copy(mesh: &Mesh, topic: &str) -> bool {
+    mesh.topic::<u32>(topic).unwrap().subscribe_all().next().now_or_never().is_some()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_later_subscription_first_gets_the_last_retained_message() {
+    let mut meshes = in_memory(2).await;
+    let door = meshes[0].topic::<u32>("door:barn").unwrap();
+    let mut own = door.subscribe_all();
+    door.publish_retained(&1).await.unwrap();
+    door.publish_retained(&2).await.unwrap();
+    assert_eq!(next(&mut own).await, ("door:barn".into(), 1, false));
+    assert_eq!(next(&mut door.subscribe_all()).await, ("door:barn".into(), 2, true));
+
+    // The board may get a message from just before its first subscription as a new one, and the one before it, too.
+    let mut first = meshes[1].topic("door:*").unwrap().subscribe();
+    while next(&mut first).await.1 != 2 {}
+
+    // The publisher may not notice this restart, after which the board has the same subscription as before.
+    meshes.restart(1).await.unwrap();
+    let mut first = meshes[1].topic("door:*").unwrap().subscribe();
+    let (topic, value, _) = next(&mut first).await;
+    assert_eq!((&*topic, value), ("door:barn", 2));
+
+    let mut second = meshes[1].topic("door:barn").unwrap().subscribe();
+    assert_eq!(next(&mut second).await, ("door:barn".into(), 2, true));
+    door.publish(&3).await.unwrap();
+    assert_eq!(next(&mut second).await, ("door:barn".into(), 3, false));
+    let mut third = meshes[1].topic("door:barn").unwrap().subscribe();
+    assert_eq!(next(&mut third).await, ("door:barn".into(), 2, true));
+
+    door.clear_retained().await.unwrap();
+    door.publish(&4).await.unwrap();
+    assert_eq!(next(&mut second).await, ("door:barn".into(), 4, false));
+    assert!(!has_copy(&meshes[0], "door:*") && !has_copy(&meshes[1], "door:*"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_retained_message_outlasts_a_crash_of_its_publisher_until_the_restart() {
+    let mut meshes = in_memory(2).await;
+    let mut heard = meshes[0].topic("t").unwrap().subscribe();
+    meshes[1].topic("t").unwrap().publish_retained(&1).await.unwrap();
+    assert_eq!(next(&mut heard).await.1, 1);
+
+    meshes.crash(1);
+    meshes.meet(1).await.unwrap();
+    assert!(has_copy(&meshes[0], "t"));
+
+    meshes.restart(1).await.unwrap();
+    super::until("the copy has ended", async || !has_copy(&meshes[0], "t")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_retains_a_limited_number_of_messages_and_bytes() {
+    let meshes = in_memory(1).await;
+    let topic = |number: usize| meshes[0].topic::<Raw>(&number.to_string()).unwrap();
+    for (bytes, fitting) in [(16 << 10, 64), (0, 512)] {
+        let message = Raw(vec![7; bytes]);
+        for number in 0..fitting {
+            topic(number).publish_retained(&message).await.unwrap();
+        }
+        let refused = topic(fitting).publish_retained(&message).await;
+        assert!(matches!(refused, Err(PublishError::TooManyRetained { .. })), "{refused:?}");
+
+        topic(0).publish_retained(&message).await.unwrap();
+        topic(0).clear_retained().await.unwrap();
+        topic(fitting).publish_retained(&message).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raw_bytes_travel_unchanged_and_an_unreadable_message_keeps_them() {
+    let meshes = in_memory(2).await;
+    let mut raw = meshes[1].topic::<Raw>("t").unwrap().subscribe();
+    let mut typed = meshes[1].topic::<u32>("t").unwrap().subscribe();
+    let (from, bytes) = (meshes[0].id(), Raw(vec![0, 255, b'"']));
+    meshes[0].topic("t").unwrap().publish(&bytes).await.unwrap();
+    meshes[0].topic("t").unwrap().publish(&21).await.unwrap();
+
+    assert!(matches!(typed.next().await, Some(Heard::Garbled(..))));
+    assert_eq!(typed.bytes(), bytes.0);
+    assert_eq!(raw.next().await, Some(Heard::Message(from, bytes)));
+    assert_eq!(raw.next().await, Some(Heard::Message(from, Raw(b"21".to_vec()))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

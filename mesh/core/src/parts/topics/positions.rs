@@ -3,9 +3,11 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::base::id::NodeId;
+use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
-use crate::interface::topics::{Delivery, Gap};
+use crate::interface::effects::Effects;
+use crate::interface::io::Effect;
+use crate::interface::topics::{Delivery, Gap, Retained, TopicEffect};
 use crate::wire::topics::{Batch, Serial, TopicName};
 
 /// Beyond this number of streams, the publisher with the most loses its older half.
@@ -30,45 +32,101 @@ struct Position {
     stream: Serial,
     offset: u64,
     published: Time,
+    /// The offset of the retained message.
+    retained: Option<u64>,
 }
 
 impl Positions {
-    /// None if this batch or a later one has arrived before.
-    pub(super) fn advance(&mut self, batch: Batch, published: Time) -> Option<Delivery> {
-        let Batch { from, serial, topic, stream, offset, bodies, .. } = batch;
-        let streams = self.publishers.entry(from).or_default();
-        let known = streams.topics.get(&topic);
-        if known.map(|it| it.serial).or(streams.evicted) >= Some(serial) {
-            return None;
-        }
-        let [began, until] = [batch.since_first_us, batch.since_last_us]
-            .map(|us| published - Duration::from_micros(us));
-        let gap = match known {
-            Some(it) if it.stream == stream => {
-                Gap { count: offset.saturating_sub(it.offset), from: it.published, until }
-            }
-            None if streams.evicted >= Some(stream) => Gap::default(),
-            _ => Gap { count: offset, from: began, until },
-        };
+    /// None if this batch or a later one has arrived before. Changes of the retained message go to `out`.
+    pub(super) fn advance(
+        &mut self,
+        batch: Batch,
+        published: Time,
+        out: &mut Effects,
+    ) -> Option<Delivery> {
+        let gap = self.gap_before(&batch, published);
+        self.report_retained(&batch, published, gap.is_none(), out);
+        let gap = gap?;
+
+        let Batch { from, serial, topic, stream, offset, bodies, retained, .. } = batch;
         let offset = offset.saturating_add(bodies.len() as u64);
-        let position = Position { serial, stream, offset, published };
-        self.count += usize::from(streams.topics.insert(topic.clone(), position).is_none());
+        let position = Position { serial, stream, offset, published, retained };
+        let topics = &mut self.publishers.entry(from).or_default().topics;
+        self.count += usize::from(topics.insert(topic.clone(), position).is_none());
         if self.count > POSITIONS_MAX {
-            self.evict();
+            self.evict(out);
         }
+
         let is_news = gap.count > 0 || !bodies.is_empty();
         is_news.then(|| Delivery { from, topic, published, bodies: bodies.into_vec(), gap })
     }
 
-    fn evict(&mut self) {
-        let Some(streams) = self.publishers.values_mut().max_by_key(|it| it.topics.len()) else {
-            return;
+    /// The messages that are missing before a batch. None if this batch or a later one has arrived before.
+    pub(super) fn gap_before(&self, batch: &Batch, published: Time) -> Option<Gap> {
+        let known = self.get(&batch.from, &batch.topic);
+        let evicted = self.publishers.get(&batch.from).and_then(|it| it.evicted);
+        if known.map(|it| it.serial).or(evicted) >= Some(batch.serial) {
+            return None;
+        }
+
+        let [began, until] = [batch.since_first_us, batch.since_last_us]
+            .map(|us| published - Duration::from_micros(us));
+        Some(match known {
+            Some(it) if it.stream == batch.stream => {
+                Gap { count: batch.offset.saturating_sub(it.offset), from: it.published, until }
+            }
+            None if evicted >= Some(batch.stream) => Gap::default(),
+            _ => Gap { count: batch.offset, from: began, until },
+        })
+    }
+
+    /// Ends the retained messages of a publisher from before the incarnation `started`.
+    pub(super) fn end_retained(&mut self, from: NodeId, started: Incarnation, out: &mut Effects) {
+        let Some(streams) = self.publishers.get_mut(&from) else { return };
+        for (topic, position) in &mut streams.topics {
+            if position.retained.take_if(|_| position.serial.0 < started).is_some() {
+                out.push(retained_effect(from, topic, None));
+            }
+        }
+    }
+
+    fn get(&self, from: &NodeId, topic: &TopicName) -> Option<&Position> {
+        self.publishers.get(from)?.topics.get(topic)
+    }
+
+    fn report_retained(&self, batch: &Batch, published: Time, is_repeat: bool, out: &mut Effects) {
+        let known = self.get(&batch.from, &batch.topic).filter(|it| it.retained.is_some());
+        let is_same =
+            known.is_some_and(|it| (it.stream, it.retained) == (batch.stream, batch.retained));
+        let news = match batch.retained_body() {
+            // A board that subscribes again needs the message again, unless a later one has replaced it.
+            Some(body) if is_same || !is_repeat => {
+                Some(Retained { published, body: body.clone(), is_repeat })
+            }
+            None if known.is_some() && !is_same && !is_repeat => None,
+            _ => return,
         };
+        out.push(retained_effect(batch.from, &batch.topic, news));
+    }
+
+    fn evict(&mut self, out: &mut Effects) {
+        let largest = self.publishers.iter_mut().max_by_key(|(_, it)| it.topics.len());
+        let Some((from, streams)) = largest else { return };
         let mut serials: Vec<_> = streams.topics.values().map(|it| it.serial).collect();
         serials.sort_unstable();
         let middle = serials[serials.len() / 2];
-        streams.topics.retain(|_, it| it.serial > middle);
+
+        for (topic, position) in streams.topics.extract_if(.., |_, it| it.serial <= middle) {
+            self.count -= 1;
+            // Without the position, the end of this message would go unnoticed.
+            if position.retained.is_some() {
+                out.push(retained_effect(*from, &topic, None));
+            }
+        }
         streams.evicted = streams.evicted.max(Some(middle));
-        self.count -= serials.len() - streams.topics.len();
     }
+}
+
+fn retained_effect(from: NodeId, topic: &TopicName, message: Option<Retained>) -> Effect {
+    Effect::Topics(TopicEffect::Retained(from, topic.clone(), message))
 }

@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::bounded::{Blob, List};
 use crate::base::codec;
-use crate::base::id::{Digest16, NodeId};
+use crate::base::id::{Digest16, Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::io::Effect;
 use crate::interface::topics::TopicEffect;
 use crate::parts::call_context::CallContext;
+use crate::trust::myself::OwnIdentity;
 use crate::wire::WIRE_TOPICS;
 use crate::wire::topics::{
-    PROFILE_BYTES_MAX, Profile, ProfileData, WANTED_PROFILES_MAX, WantProfiles,
+    Announced, PROFILE_BYTES_MAX, Profile, ProfileData, WANTED_PROFILES_MAX, WantProfiles,
 };
 
 /// Each change costs every member a message. After a burst, changes are merged into one for each interval.
@@ -29,7 +30,7 @@ const NEIGHBOURS_MAX: usize = 8;
 
 #[derive(Default, Debug)]
 pub(crate) struct Profiles {
-    own: Profile,
+    own: Announced,
     is_own_changed: bool,
     next_change: Time,
     known: BTreeMap<NodeId, Known>,
@@ -43,7 +44,7 @@ struct Known {
     digest: Digest16,
     bytes: Blob<PROFILE_BYTES_MAX>,
     /// Without the metadata, which only the application keeps.
-    profile: Profile,
+    announced: Announced,
 }
 
 #[derive(Debug)]
@@ -54,13 +55,28 @@ struct Missing {
 }
 
 impl Profiles {
-    pub(super) fn own(&self) -> &Profile {
+    pub(super) fn own(&self) -> &Announced {
         &self.own
     }
 
-    pub(crate) fn set_own(&mut self, profile: Profile) {
-        self.is_own_changed |= self.own != profile;
-        self.own = profile;
+    pub(crate) fn set_own(&mut self, profile: Profile, now: Time) {
+        if self.own.profile == profile {
+            return;
+        }
+
+        let earlier: BTreeMap<_, _> = self.own.patterns().collect();
+        let since = profile.patterns.iter().map(|it| earlier.get(it).copied().unwrap_or(now.0));
+        self.own.patterns_since = List::capped(since);
+        if profile.wants_all && !self.own.profile.wants_all {
+            self.own.all_since = now.0;
+        }
+        self.own.profile = profile;
+        self.is_own_changed = true;
+    }
+
+    /// Lets this process have a profile, even an empty one. Other boards notice its end by that.
+    pub(super) fn require_own(&mut self, me: &NodeId) {
+        self.is_own_changed |= !self.known.contains_key(me);
     }
 
     pub(crate) fn postpone(&mut self, until: Time) {
@@ -68,28 +84,60 @@ impl Profiles {
     }
 
     /// The hash for the record of this board, if a change is due.
-    pub(crate) fn take_change(&mut self, me: NodeId, now: Time) -> Option<Digest16> {
+    pub(crate) fn take_change(&mut self, me: &OwnIdentity, now: Time) -> Option<Digest16> {
         if !self.is_own_changed || now < self.next_change {
             return None;
         }
         self.is_own_changed = false;
         self.next_change =
             self.next_change.max(now - CHANGE_INTERVAL * CHANGE_BURST) + CHANGE_INTERVAL;
-        let encode = |it: &Profile| Blob::try_from(codec::encode(it).ok()?).ok();
-        let short = || Profile { patterns: List::new(), wants_all: true, ..self.own.clone() };
-        let bytes = encode(&self.own).or_else(|| encode(&short()))?;
+        if !self.known.contains_key(&me.id()) {
+            self.own.started = me.record().incarnation;
+        }
+
+        let encode = |it: &Announced| Blob::try_from(codec::encode(it).ok()?).ok();
+        let bytes = encode(&self.own).or_else(|| encode(&self.own_without_patterns()))?;
         let digest = Digest16::of(&bytes);
-        self.known.insert(me, Known { digest, bytes, profile: Profile::default() });
+        self.known.insert(me.id(), Known { digest, bytes, announced: Announced::default() });
         Some(digest)
     }
 
-    /// Whether another member is up, and subscribes to a topic.
-    pub(super) fn wants(&self, ctx: &CallContext<'_>, node: &NodeId, topic: &str) -> bool {
-        self.known.get(node).is_some_and(|it| it.profile.wants(topic)) && ctx.members.is_up(node)
+    /// Replaces a profile that is too long. Each new pattern counts as a new subscription to all topics.
+    fn own_without_patterns(&self) -> Announced {
+        let own = &self.own;
+        Announced {
+            profile: Profile { patterns: List::new(), wants_all: true, ..own.profile.clone() },
+            patterns_since: List::new(),
+            all_since: own.patterns_since.iter().copied().fold(own.all_since, u64::max),
+            started: own.started,
+        }
     }
 
-    pub(super) fn subscribers(&self, ctx: &CallContext<'_>, topic: &str) -> BTreeSet<NodeId> {
-        self.known.keys().filter(|node| self.wants(ctx, node, topic)).copied().collect()
+    /// Since when another member subscribes to a topic, by its own clock. `None` also if it is not up.
+    pub(super) fn subscribed(
+        &self,
+        ctx: &CallContext<'_>,
+        node: &NodeId,
+        topic: &str,
+    ) -> Option<Time> {
+        self.known.get(node)?.announced.subscribed(topic).filter(|_| ctx.members.is_up(node))
+    }
+
+    pub(super) fn subscribers(&self, ctx: &CallContext<'_>, topic: &str) -> BTreeMap<NodeId, Time> {
+        let subscription = |node: &NodeId| Some((*node, self.subscribed(ctx, node, topic)?));
+        self.known.keys().filter_map(subscription).collect()
+    }
+
+    /// What a member has retained below this incarnation is gone, because it has restarted or left since then.
+    pub(super) fn started(&self, ctx: &CallContext<'_>, node: &NodeId) -> Incarnation {
+        let Some(member) = ctx.members.get(node).filter(|_| !ctx.members.has_left(node)) else {
+            return Incarnation(u64::MAX);
+        };
+        match member.record.profile() {
+            Some(_) => self.known.get(node).map_or(Incarnation(0), |it| it.announced.started),
+            // A process announces a profile with its first retained message, and never withdraws it.
+            None => member.record.incarnation,
+        }
     }
 
     pub(crate) fn on_want(&self, ctx: &mut CallContext<'_>, from: NodeId, want: WantProfiles) {
@@ -109,19 +157,20 @@ impl Profiles {
         if self.missing.get(&node).is_none_or(|it| it.digest != digest) {
             return;
         }
-        let mut profile: Profile = codec::decode(&bytes).unwrap_or_default();
-        ctx.out.push(Effect::Topics(TopicEffect::Meta(node, core::mem::take(&mut profile.meta))));
+        let mut announced: Announced = codec::decode(&bytes).unwrap_or_default();
+        let meta = core::mem::take(&mut announced.profile.meta);
+        ctx.out.push(Effect::Topics(TopicEffect::Meta(node, meta)));
         self.missing.remove(&node);
-        self.known.insert(node, Known { digest, bytes, profile });
+        self.known.insert(node, Known { digest, bytes, announced });
         self.arrived.insert(node);
     }
 
-    /// Returns the members whose subscriptions may have begun or ended.
+    /// Returns the members whose process or subscriptions may have begun or ended.
     pub(super) fn advance(&mut self, ctx: &mut CallContext<'_>) -> BTreeSet<NodeId> {
         let mut changed = core::mem::take(&mut self.arrived);
         for node in ctx.members.take_changed() {
             if node != ctx.me.id() && ctx.me.record().board.wire.1 >= WIRE_TOPICS {
-                changed.extend(self.known.contains_key(&node).then_some(node));
+                changed.insert(node);
                 self.follow_record(ctx, node);
             }
         }

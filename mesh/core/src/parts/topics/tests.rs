@@ -33,10 +33,9 @@ impl Run {
 
     fn subscribe(&mut self, index: usize) {
         let (it, topics) = &mut self.boards[index];
-        topics
-            .profiles
-            .set_own(Profile { patterns: List::capped([Text::capped("*")]), ..Profile::default() });
-        it.me.set_profile(topics.profiles.take_change(it.me.id(), at(self.ms)).unwrap());
+        let profile = Profile { patterns: List::capped([Text::capped("*")]), ..Profile::default() };
+        topics.profiles.set_own(profile, at(self.ms));
+        it.me.set_profile(topics.profiles.take_change(&it.me, at(self.ms)).unwrap());
         let record = it.me.record().clone();
         let members = &mut self.boards[0].0.members;
         let known = members.get(&record.node).unwrap().clone();
