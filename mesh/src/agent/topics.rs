@@ -260,7 +260,7 @@ impl State {
         self.copies.remove(topic, from);
         let Some(retained) = retained.filter(|_| self.profile.wants(topic)) else { return };
 
-        // Only a copy shows that a later arrival is a repeat. So a message without room for one counts as missed.
+        // Only a copy shows that a later arrival is a repeat. So a message whose copy does not fit counts as missed.
         let message = [retained_message(from, topic, &retained.body)];
         let (missed, messages) =
             if self.copies.insert(&message[0]) { (0, &message[..]) } else { (1, &[][..]) };

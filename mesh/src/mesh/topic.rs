@@ -195,11 +195,11 @@ impl<T: Publishable> Topic<T> {
     ///
     /// ```no_run
     /// # use futures::StreamExt;
-    /// # async fn example(door: hedgerow::Mesh, panel: hedgerow::Mesh) -> Result<(), Box<dyn std::error::Error>> {
-    /// door.topic("door:barn")?.publish_retained(&"open").await?;
+    /// # async fn example(gate: hedgerow::Mesh, panel: hedgerow::Mesh) -> Result<(), Box<dyn std::error::Error>> {
+    /// gate.topic("gate:barn")?.publish_retained(&"open").await?;
     ///
-    /// let mut doors = panel.topic::<String>("door:*")?.subscribe();
-    /// let state = doors.next().await;
+    /// let mut gates = panel.topic::<String>("gate:*")?.subscribe();
+    /// let state = gates.next().await;
     /// # Ok(()) }
     /// ```
     ///
