@@ -1,7 +1,7 @@
 //! The rules that `World` itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 36] = [
+pub const RULES: [(&str, &str); 37] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -97,5 +97,9 @@ pub const RULES: [(&str, &str); 36] = [
     (
         "gaps-are-told",
         "A subscriber learns of each gap in the messages of a running publisher, and of no false one.",
+    ),
+    (
+        "gaps-are-repaired",
+        "If boards only crash or lose power, a subscriber misses no message while it and the publisher are spared.",
     ),
 ];

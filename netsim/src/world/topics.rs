@@ -16,13 +16,15 @@ use self::reader::{Reader, Sent, Violation};
 use super::World;
 use super::task::Task;
 use crate::board::{Board, Wake};
-use crate::faults::{BROADCAST_TOPIC, Extended};
+use crate::faults::{BROADCAST_TOPIC, Extended, Fault};
 use crate::figures::TopicCounts;
 use crate::queue::BoardIndex;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// A publisher repeats its position after a pause of up to two minutes.
 pub(super) const REPEATED_WITHIN: Nanos = 130 * SECOND;
+
+const REPAIRED: &str = "gaps-are-repaired";
 
 /// A publisher and a topic.
 type Source = (NodeId, TopicName);
@@ -126,13 +128,18 @@ impl World {
     ) -> Result<(), Violation> {
         let since = self.subscribed(board, source).filter(|it| it.1 <= delivery.published);
         let Some((at, local)) = since else { return Ok(()) };
+        let missed = delivery.missed_since(local);
+        if missed > 0 && self.is_owed_everything(board, source, at) {
+            return Err((REPAIRED, format!("{missed} messages are lost with other boards")));
+        }
+
         let first = self.new_reader(board, source, at);
         let Topics { logs, subscribers, counts } = &mut self.topics;
         let readers = &mut subscribers.entry(board).or_default().readers;
         let reader = readers.entry(source.clone()).or_insert(first);
         let log = logs.get(source).map_or(&[][..], Vec::as_slice);
-        counts.missed += delivery.missed_since(local);
-        reader.on_missed(delivery.missed_since(local), log)?;
+        counts.missed += missed;
+        reader.on_missed(missed, log)?;
         for body in &delivery.bodies {
             let (fault, number) = read_body(body).unwrap_or((0, usize::MAX));
             counts.duplicates += u64::from(reader.has_seen(number));
@@ -141,6 +148,22 @@ impl World {
             self.effective.insert(fault);
         }
         Ok(())
+    }
+
+    /// Whether the subscription precedes the stream, and nothing goes wrong but the deaths of other boards.
+    fn is_owed_everything(&self, board: BoardIndex, source: &Source, subscribed: Nanos) -> bool {
+        let is_harmless = |fault: &Fault| match (fault, fault.extended()) {
+            (Fault::Crash { node } | Fault::PowerCut { node }, _) => {
+                *node != board && self.directory.get(&source.0) != Some(node)
+            }
+            (_, Some(Extended::Subscribe { .. } | Extended::Stream { .. })) => true,
+            _ => false,
+        };
+        let first = self.topics.logs.get(source).and_then(|log| log.first());
+        first.is_some_and(|it| subscribed < it.at)
+            && self.plan.older.is_empty()
+            && self.plan.loss_percent == 0
+            && self.plan.schedule.iter().all(|it| is_harmless(&it.fault))
     }
 
     /// Includes the readers that have got nothing.

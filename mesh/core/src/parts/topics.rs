@@ -1,15 +1,18 @@
 //! Topics: messages to the boards that subscribe. `docs/design/topics.md` has the rules.
 //!
 //! ```text
-//! profiles ─▶ publisher ─▶ tree ─▶ queues ═▶ positions ─▶ application
-//!                            ▲──── forwarder ◀─┘
+//! profiles ─▶ publisher ─▶ tree ─▶ queues ═▶ subscriber ─▶ positions ─▶ application
+//!                 ▲          ▲──── forwarder ◀─┤
+//!              history ◀────── request ◀───────┘
 //! ```
 
+mod history;
 mod legacy;
 mod positions;
 mod profiles;
 mod publisher;
 mod queues;
+mod subscriber;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -19,18 +22,21 @@ use std::sync::Arc;
 
 use self::legacy::Flood;
 pub use self::legacy::SEEN_MAX;
-use self::positions::Positions;
 use self::profiles::Profiles;
 use self::publisher::Publisher;
 use self::queues::{Queues, Sealed};
+use self::subscriber::Subscriber;
 use super::call_context::CallContext;
+use crate::base::bounded::List;
 use crate::base::codec;
 use crate::base::id::{Domain, NodeId};
 use crate::base::machine::{Time, Timeout};
 use crate::interface::io::{Effect, Event};
 use crate::interface::topics::{Delivery, TopicEffect};
 use crate::wire::gossip::Publication;
-use crate::wire::topics::{Batch, Body, Envelope, TopicData, TopicName};
+use crate::wire::topics::{
+    Batch, Body, Envelope, Repair, RepairStep, Serial, TopicData, TopicName,
+};
 
 /// The topics of one node.
 #[derive(Default, Debug)]
@@ -38,7 +44,7 @@ pub struct Topics {
     pub(crate) profiles: Profiles,
     publisher: Publisher,
     pub(crate) queues: Queues,
-    positions: Positions,
+    subscriber: Subscriber,
     flood: Flood,
 }
 
@@ -99,25 +105,29 @@ impl Topics {
             let Envelope { batch: bytes, signature, age_us, forward_to, is_detour } = envelope;
             let published = ctx.now - Duration::from_micros(age_us);
             if let Some(signature) = signature {
-                let sealed = Sealed { bytes, signature: signature.into(), published, own: None };
+                let (serial, signature) = (batch.serial, signature.into());
+                let sealed = Sealed { bytes, serial, signature, published, own: None };
                 let (sealed, targets) = (Arc::new(sealed), forward_to.into_vec());
                 next_hops.extend(tree::send(ctx, &mut self.queues, &sealed, targets, !is_detour));
             }
-            self.accept(ctx, batch, published);
+            self.on_batch(ctx, batch, published);
         }
         self.queues.acknowledge(ctx, from, data.number, next_hops);
     }
 
-    /// Gives a batch to the application, unless it is a repeat.
-    fn accept(&mut self, ctx: &mut CallContext<'_>, mut batch: Batch, published: Time) {
-        let own = self.profiles.own();
-        // An event is news, and a retained message may be days old.
-        let is_old = batch.retained_body().is_some() && published < Time(own.all_since);
-        let is_event = batch.is_broadcast || own.profile.wants_all && !is_old;
-
-        batch.retained.take_if(|_| batch.serial.0 < self.profiles.started(ctx, &batch.from));
-        if let Some(delivery) = self.positions.advance(batch, published, ctx.out) {
-            deliver(ctx, delivery, is_event);
+    fn on_batch(&mut self, ctx: &mut CallContext<'_>, batch: Batch, published: Time) {
+        let Some(Repair { to, step }) = batch.repair else {
+            return self.subscriber.on_batch(ctx, &self.profiles, batch, published);
+        };
+        match step {
+            // This board is only a detour.
+            _ if to != ctx.me.id() => {}
+            RepairStep::Request(wanted) => {
+                self.publisher.on_request(ctx, &mut self.queues, batch.from, &batch.topic, wanted);
+            }
+            RepairStep::Done(serial) => {
+                self.subscriber.on_done(ctx, &self.profiles, &(batch.from, batch.topic), serial);
+            }
         }
     }
 
@@ -126,10 +136,11 @@ impl Topics {
         for node in self.profiles.advance(ctx) {
             self.publisher.on_member(ctx, &mut self.queues, node, &self.profiles);
             let started = self.profiles.started(ctx, &node);
-            self.positions.end_retained(node, started, ctx.out);
+            self.subscriber.positions.end_retained(node, started, ctx.out);
         }
         self.reroute(ctx);
         self.publisher.advance(ctx, &mut self.queues);
+        self.subscriber.advance(ctx, &self.profiles, &mut self.queues);
         for dropped in self.queues.flush(ctx) {
             self.publisher.doubt(&dropped, ctx.now);
         }
@@ -143,7 +154,8 @@ impl Topics {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Timeout> {
-        let all = [self.profiles.due(), self.publisher.due(), self.queues.due()];
+        let all =
+            [self.profiles.due(), self.publisher.due(), self.subscriber.due(), self.queues.due()];
         all.into_iter().flatten().min().map(|at| Timeout { at, reason: "topics" })
     }
 }
@@ -156,6 +168,29 @@ fn open(envelope: &Envelope, sender: NodeId) -> Option<Batch> {
         None => batch.from == sender,
     };
     is_proven.then_some(batch)
+}
+
+fn send_repair(
+    ctx: &CallContext<'_>,
+    queues: &mut Queues,
+    to: NodeId,
+    topic: &TopicName,
+    step: RepairStep,
+) {
+    let batch = Batch {
+        from: ctx.me.id(),
+        serial: Serial::default(),
+        topic: topic.clone(),
+        stream: Serial::default(),
+        offset: 0,
+        since_first_us: 0,
+        since_last_us: 0,
+        is_broadcast: false,
+        bodies: List::new(),
+        retained: None,
+        repair: Some(Repair { to, step }),
+    };
+    tree::send(ctx, queues, &Sealed::own(batch, ctx.now), vec![to], true);
 }
 
 fn deliver(ctx: &mut CallContext<'_>, delivery: Delivery, is_event: bool) {

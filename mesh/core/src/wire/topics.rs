@@ -49,6 +49,32 @@ pub(crate) struct Batch {
     pub(crate) bodies: List<Body, BATCH_MESSAGES_MAX>,
     /// The offset of the retained message of this stream. That message has a batch of its own.
     pub(crate) retained: Option<u64>,
+    /// With this, the batch belongs to no stream. Its numbers are zero, so an older forwarder sees no news in it.
+    pub(crate) repair: Option<Repair>,
+}
+
+/// A step in the repair of a gap. It travels in a batch, so it has the same queues, detours and proof of its sender.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Repair {
+    pub(crate) to: NodeId,
+    pub(crate) step: RepairStep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum RepairStep {
+    /// From a subscriber.
+    Request(Wanted),
+    /// From the publisher: it has sent all wanted batches up to this serial that it still has.
+    Done(Serial),
+}
+
+/// The batches of a topic between two serials.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Wanted {
+    pub(crate) after: Option<Serial>,
+    pub(crate) before: Serial,
+    /// The age of the subscription. Of the older messages, it needs only the retained one.
+    pub(crate) subscribed_us: u64,
 }
 
 impl Batch {

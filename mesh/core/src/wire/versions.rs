@@ -163,3 +163,7 @@ pub const WIRE_MAP_LOG: u16 = 6;
 /// Retained messages on topics.
 /// Below: a subscriber gets such a message like any other, and only if it has subscribed before.
 pub(crate) const WIRE_RETAINS: u16 = 6;
+
+/// A subscriber asks the publisher for the messages that it has missed.
+/// Below: a board neither asks nor is asked, so the messages that die with a forwarder are only reported.
+pub(crate) const WIRE_REPAIRS: u16 = 6;

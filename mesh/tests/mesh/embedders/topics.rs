@@ -51,23 +51,62 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_that_was_away_learns_how_many_messages_it_has_missed() {
+async fn a_board_that_was_away_gets_what_the_publisher_still_has_and_learns_of_the_rest() {
     let mut meshes = in_memory(2).await;
     let (topic, mut heard) =
         (meshes[0].topic("t").unwrap(), meshes[1].topic("t").unwrap().subscribe());
-    topic.publish(&0).await.unwrap();
-    assert_eq!(heard.next().await, Some(Heard::Message(meshes[0].id(), 0)));
+    topic.publish(&(0, String::new())).await.unwrap();
+    assert_eq!(heard.next().await, Some(Heard::Message(meshes[0].id(), (0, String::new()))));
     meshes.cut(&[1]);
     let away = meshes[1].id();
     meshes[0]
         .until(|all| all.with_id(away).unwrap().standing == super::Standing::Down)
         .await
         .unwrap();
-    (1..=5).for_each(|number| topic.try_publish(&number).unwrap());
-    // The publisher keeps its messages for 3 s.
-    tokio::time::sleep(super::Duration::from_secs(5)).await;
+    // The publisher keeps 4 MiB, which is less than these messages.
+    for number in 1..=300 {
+        topic.publish(&(number, "x".repeat(16_000))).await.unwrap();
+    }
+    // This returns when the node has taken all earlier messages of the topic.
+    topic.clear_retained().await.unwrap();
     meshes.heal();
-    assert_eq!(heard.next().await, Some(Heard::Lagged(5)));
+
+    let Some(Heard::Lagged(missed)) = heard.next().await else { panic!("4.8 MB were kept") };
+    assert!(matches!(heard.next().await, Some(Heard::Message(_, it)) if it.0 == missed + 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_death_of_forwarders_costs_the_other_subscribers_nothing() {
+    // The publisher splits 14 subscribers into pairs by their ids, and the first of a pair forwards to the second.
+    let mut meshes = in_memory(15).await;
+    let mut boards = Vec::from_iter(1..15);
+    boards.sort_by_key(|board| meshes[*board].id());
+    let subscribe = |board: &usize| meshes[*board].topic("t").unwrap().subscribe();
+    let mut subscribers = Vec::from_iter(boards.iter().map(subscribe));
+    let topic = meshes[0].topic::<u32>("t").unwrap();
+    topic.publish(&0).await.unwrap();
+    for subscriber in &mut subscribers {
+        assert_eq!(next(subscriber).await.1, 0);
+    }
+
+    for index in [2, 0] {
+        meshes.crash(boards[index]);
+        subscribers.remove(index);
+    }
+    // The messages continue while the publisher finds other forwarders, so that later ones overtake the lost ones.
+    let (mut ticks, mut last) = (tokio::time::interval(Duration::from_millis(200)), 0);
+    while meshes[0].members().up() > 13 {
+        ticks.tick().await;
+        last += 1;
+        topic.publish(&last).await.unwrap();
+    }
+
+    assert!(last > 0, "no message went to a dead forwarder");
+    for subscriber in &mut subscribers {
+        for number in 1..=last {
+            assert_eq!(next(subscriber).await.1, number);
+        }
+    }
 }
 
 /// The topic and the value of the next message, and whether it is a retained one.
@@ -88,34 +127,33 @@ fn has_copy(mesh: &Mesh, topic: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_later_subscription_first_gets_the_last_retained_message() {
     let mut meshes = in_memory(2).await;
-    let door = meshes[0].topic::<u32>("door:barn").unwrap();
-    let mut own = door.subscribe_all();
-    door.publish_retained(&1).await.unwrap();
-    door.publish_retained(&2).await.unwrap();
-    assert_eq!(next(&mut own).await, ("door:barn".into(), 1, false));
-    assert_eq!(next(&mut door.subscribe_all()).await, ("door:barn".into(), 2, true));
+    let gate = meshes[0].topic::<u32>("gate:barn").unwrap();
+    let mut own = gate.subscribe_all();
+    gate.publish_retained(&1).await.unwrap();
+    gate.publish_retained(&2).await.unwrap();
+    assert_eq!(next(&mut own).await, ("gate:barn".into(), 1, false));
+    assert_eq!(next(&mut gate.subscribe_all()).await, ("gate:barn".into(), 2, true));
 
     // The board may get a message from just before its first subscription as a new one, and the one before it, too.
-    let mut first = meshes[1].topic("door:*").unwrap().subscribe();
+    let mut first = meshes[1].topic("gate:*").unwrap().subscribe();
     while next(&mut first).await.1 != 2 {}
 
     // The publisher may not notice this restart, after which the board has the same subscription as before.
     meshes.restart(1).await.unwrap();
-    let mut first = meshes[1].topic("door:*").unwrap().subscribe();
-    let (topic, value, _) = next(&mut first).await;
-    assert_eq!((&*topic, value), ("door:barn", 2));
+    let mut first = meshes[1].topic("gate:*").unwrap().subscribe();
+    while next(&mut first).await.1 != 2 {}
 
-    let mut second = meshes[1].topic("door:barn").unwrap().subscribe();
-    assert_eq!(next(&mut second).await, ("door:barn".into(), 2, true));
-    door.publish(&3).await.unwrap();
-    assert_eq!(next(&mut second).await, ("door:barn".into(), 3, false));
-    let mut third = meshes[1].topic("door:barn").unwrap().subscribe();
-    assert_eq!(next(&mut third).await, ("door:barn".into(), 2, true));
+    let mut second = meshes[1].topic("gate:barn").unwrap().subscribe();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 2, true));
+    gate.publish(&3).await.unwrap();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 3, false));
+    let mut third = meshes[1].topic("gate:barn").unwrap().subscribe();
+    assert_eq!(next(&mut third).await, ("gate:barn".into(), 2, true));
 
-    door.clear_retained().await.unwrap();
-    door.publish(&4).await.unwrap();
-    assert_eq!(next(&mut second).await, ("door:barn".into(), 4, false));
-    assert!(!has_copy(&meshes[0], "door:*") && !has_copy(&meshes[1], "door:*"));
+    gate.clear_retained().await.unwrap();
+    gate.publish(&4).await.unwrap();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 4, false));
+    assert!(!has_copy(&meshes[0], "gate:*") && !has_copy(&meshes[1], "gate:*"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -90,6 +90,11 @@ impl Positions {
         }
     }
 
+    /// The serial of the last batch that was accepted.
+    pub(super) fn serial(&self, from: &NodeId, topic: &TopicName) -> Option<Serial> {
+        self.get(from, topic).map(|it| it.serial)
+    }
+
     fn get(&self, from: &NodeId, topic: &TopicName) -> Option<&Position> {
         self.publishers.get(from)?.topics.get(topic)
     }

@@ -1,26 +1,27 @@
 //! The topics on which this board publishes. The messages of each are a numbered *stream*.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::history::History;
 use super::profiles::Profiles;
 use super::queues::{Queues, Sealed};
-use super::{micros, tree};
+use super::{micros, send_repair, tree};
 use crate::base::bounded::List;
-use crate::base::codec;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::wire::WIRE_RETAINS;
 use crate::wire::gossip::PUBLICATION_BYTES_MAX;
-use crate::wire::topics::{BATCH_MESSAGES_MAX, Batch, Body, Serial, TopicName};
+use crate::wire::topics::{BATCH_MESSAGES_MAX, Batch, Body, RepairStep, Serial, TopicName, Wanted};
 
 /// Beyond this number, the stream that was idle longest ends. Those with a retained message end last.
 const STREAMS_MAX: usize = 1024;
-/// Recent batches are kept for the subscriptions that are still on their way here.
+/// A subscription takes time to get here, so its board also gets the batches of this long before it.
 const RECENT_TIME: Duration = Duration::from_secs(3);
-const RECENT_BYTES_MAX: usize = 4 << 20;
+/// An answer to a request ends beyond this size, so that it does not overflow the queue. The subscriber asks for the rest.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// The pauses before a stream repeats its position, if its last batch may be lost.
 const REPEAT_AFTER: [Duration; 4] =
     [TICK, Duration::from_secs(10), Duration::from_secs(30), Duration::from_secs(120)];
@@ -30,8 +31,7 @@ const TICK: Duration = Duration::from_secs(2);
 pub(super) struct Publisher {
     streams: BTreeMap<TopicName, Stream>,
     batches: u64,
-    recent: VecDeque<Arc<Sealed>>,
-    recent_bytes: usize,
+    history: History,
     tick_at: Option<Time>,
 }
 
@@ -120,8 +120,7 @@ impl Publisher {
         stream.repeat = is_forwarded.then_some((ctx.now + TICK, 0));
         self.tick_at.get_or_insert(ctx.now + TICK);
 
-        self.recent_bytes += sealed.cost();
-        self.recent.push_back(sealed);
+        self.history.push(sealed);
     }
 
     pub(super) fn first_hops(&self, topic: &TopicName) -> &[NodeId] {
@@ -136,8 +135,9 @@ impl Publisher {
         node: NodeId,
         profiles: &Profiles,
     ) {
-        let first_recent = self.recent.front().map_or(Time::NEVER, |it| it.published);
         let mut positions = BTreeMap::new();
+        let mut recent = self.history.after(None, ctx.now - RECENT_TIME).peekable();
+        let first_recent = recent.peek().map_or(Time::NEVER, |it| it.published);
         for (topic, stream) in &mut self.streams {
             let Some(since) = profiles.subscribed(ctx, &node, topic) else {
                 stream.subscribers.remove(&node);
@@ -155,6 +155,11 @@ impl Publisher {
                 tree::send(ctx, queues, retained, vec![node], true);
             }
             if earlier.is_none() {
+                // A board on a detour drops the position if it does not know yet that the subscriber is back.
+                if ctx.links.is_unreachable(&node) {
+                    stream.repeat = Some((ctx.now + TICK, 0));
+                    self.tick_at.get_or_insert(ctx.now + TICK);
+                }
                 stream.first_hops.retain(|it| *it != node);
                 stream.first_hops.push(node);
                 positions
@@ -164,9 +169,42 @@ impl Publisher {
 
         let is_wanted =
             |it: &&Arc<Sealed>| it.own.as_ref().is_some_and(|it| positions.contains_key(it));
-        for sealed in self.recent.iter().filter(is_wanted).chain(positions.values()) {
+        for sealed in recent.filter(is_wanted).chain(positions.values()) {
             tree::send(ctx, queues, sealed, vec![node], true);
         }
+    }
+
+    /// Sends a subscriber the batches that it has missed, as far as they are still here (rule `gaps-are-repaired`).
+    pub(super) fn on_request(
+        &self,
+        ctx: &CallContext<'_>,
+        queues: &mut Queues,
+        node: NodeId,
+        topic: &TopicName,
+        Wanted { after, before, subscribed_us }: Wanted,
+    ) {
+        // More batches would only put a slow subscriber further behind. It asks again.
+        if queues.is_slow(&node, ctx.now) {
+            return;
+        }
+
+        let retained = self.streams.get(topic).and_then(|it| it.retained_batch.as_ref());
+        if let Some(sealed) = retained.filter(|it| after < Some(it.serial) && it.serial < before) {
+            tree::send(ctx, queues, sealed, vec![node], true);
+        }
+
+        let since = ctx.now - Duration::from_micros(subscribed_us) - RECENT_TIME;
+        let kept = self.history.after(after, since).take_while(|it| it.serial < before);
+        let (mut bytes, mut done) = (0, before);
+        for sealed in kept.filter(|it| it.own.as_ref() == Some(topic)) {
+            tree::send(ctx, queues, sealed, vec![node], true);
+            bytes += sealed.cost();
+            if bytes >= ANSWER_BYTES_MAX {
+                done = sealed.serial;
+                break;
+            }
+        }
+        send_repair(ctx, queues, node, topic, RepairStep::Done(done));
     }
 
     /// Notes that a subscriber may lack this batch. No further message may come to show the gap.
@@ -178,12 +216,7 @@ impl Publisher {
     }
 
     pub(super) fn advance(&mut self, ctx: &mut CallContext<'_>, queues: &mut Queues) {
-        while let Some(oldest) = self.recent.front()
-            && (self.recent_bytes > RECENT_BYTES_MAX || oldest.published + RECENT_TIME < ctx.now)
-        {
-            self.recent_bytes -= oldest.cost();
-            self.recent.pop_front();
-        }
+        self.history.expire(ctx.now);
         if self.tick_at.is_none_or(|at| at > ctx.now) {
             return;
         }
@@ -226,18 +259,12 @@ impl Stream {
             is_broadcast,
             bodies: List::capped(bodies),
             retained: self.retained,
+            repair: None,
         };
         if !batch.bodies.is_empty() {
             (self.offset, self.last_at) = (self.offset + batch.bodies.len() as u64, ctx.now);
         }
-        let bytes = codec::encode(&batch).ok().and_then(|it| it.try_into().ok());
-        let bytes = bytes.expect("a batch is below its limit");
-        Arc::new(Sealed {
-            bytes,
-            signature: OnceLock::new(),
-            published: ctx.now,
-            own: Some(batch.topic),
-        })
+        Sealed::own(batch, ctx.now)
     }
 }
 

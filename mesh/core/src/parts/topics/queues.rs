@@ -9,11 +9,12 @@ use std::sync::{Arc, OnceLock};
 
 use super::micros;
 use crate::base::bounded::{Blob, List};
+use crate::base::codec;
 use crate::base::id::{Domain, NodeId, Signature};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::wire::topics::{
-    BATCH_BYTES_MAX, ENVELOPES_MAX, Envelope, TopicAck, TopicData, TopicName,
+    BATCH_BYTES_MAX, Batch, ENVELOPES_MAX, Envelope, Serial, TopicAck, TopicData, TopicName,
 };
 
 /// A heartbeat waits for the frame before it, so only a single batch is longer.
@@ -41,6 +42,7 @@ const DELAYED_ACKS_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) bytes: Blob<BATCH_BYTES_MAX>,
+    pub(super) serial: Serial,
     /// The publisher signs when a board must first forward the batch.
     pub(super) signature: OnceLock<Signature>,
     pub(super) published: Time,
@@ -249,6 +251,18 @@ impl Queue {
 }
 
 impl Sealed {
+    /// Encodes a new batch of this board.
+    pub(super) fn own(batch: Batch, now: Time) -> Arc<Self> {
+        let bytes = codec::encode(&batch).ok().and_then(|it| it.try_into().ok());
+        Arc::new(Self {
+            bytes: bytes.expect("a batch is below its limit"),
+            serial: batch.serial,
+            signature: OnceLock::new(),
+            published: now,
+            own: Some(batch.topic),
+        })
+    }
+
     /// Its memory.
     pub(super) fn cost(&self) -> usize {
         self.bytes.len() + 256
@@ -261,7 +275,7 @@ impl Queued {
     }
 
     fn envelope(&self, ctx: &CallContext<'_>) -> Envelope {
-        let Sealed { bytes, signature, published, own } = &*self.sealed;
+        let Sealed { bytes, signature, published, own, .. } = &*self.sealed;
         let sign = || *signature.get_or_init(|| ctx.me.keypair().sign(Domain::Topic, bytes));
         Envelope {
             batch: bytes.clone(),

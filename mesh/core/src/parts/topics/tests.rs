@@ -1,10 +1,11 @@
 //! The topics of several boards, with links that the test controls.
 
 use super::*;
-use crate::base::bounded::{List, Text};
+use crate::base::bounded::Text;
+use crate::interface::topics::Retained;
 use crate::parts::call_context::samples::{TestBoard, at, board};
 use crate::wire::Message;
-use crate::wire::topics::{Profile, ProfileData};
+use crate::wire::topics::{Announced, Profile, ProfileData};
 
 /// Board 0 publishes.
 struct Run {
@@ -12,7 +13,11 @@ struct Run {
     ms: u64,
     /// These boards get no message.
     deaf: Vec<usize>,
+    /// The publisher gets acknowledgements, but no batches.
+    ignores_requests: bool,
     heard: Vec<Vec<Delivery>>,
+    /// The news about retained messages, on any board.
+    retained: Vec<Option<Retained>>,
     /// Sender, receiver and content.
     frames: Vec<(usize, usize, TopicData)>,
 }
@@ -26,17 +31,27 @@ impl Run {
             (it, Topics::default())
         };
         let (boards, heard) = ((0..count).map(start).collect(), vec![Vec::new(); count.into()]);
-        let mut run = Self { boards, ms: 100_000, deaf: Vec::new(), heard, frames: Vec::new() };
+        let (deaf, ignores_requests, retained, frames) = Default::default();
+        let mut run = Self { boards, ms: 100_000, deaf, ignores_requests, heard, retained, frames };
         subscribers.into_iter().for_each(|it| run.subscribe(it));
         run
     }
 
     fn subscribe(&mut self, index: usize) {
+        self.subscribe_unnoticed(index);
+        self.announce(index);
+    }
+
+    fn subscribe_unnoticed(&mut self, index: usize) {
         let (it, topics) = &mut self.boards[index];
         let profile = Profile { patterns: List::capped([Text::capped("*")]), ..Profile::default() };
         topics.profiles.set_own(profile, at(self.ms));
         it.me.set_profile(topics.profiles.take_change(&it.me, at(self.ms)).unwrap());
-        let record = it.me.record().clone();
+    }
+
+    /// Gives the publisher the record of a board.
+    fn announce(&mut self, index: usize) {
+        let record = self.boards[index].0.me.record().clone();
         let members = &mut self.boards[0].0.members;
         let known = members.get(&record.node).unwrap().clone();
         members.put(crate::state::members::Member { record, ..known }).unwrap();
@@ -47,6 +62,38 @@ impl Run {
         let ((it, topics), body) = (&mut self.boards[0], vec![7; bytes].try_into().unwrap());
         topics.publish(&mut it.ctx(self.ms), &Text::capped(topic), vec![body], false);
         self.wait(1);
+    }
+
+    fn retain(&mut self, bytes: Option<usize>) {
+        let (it, topics) = &mut self.boards[0];
+        let body = bytes.map(|bytes| vec![7; bytes].try_into().unwrap());
+        topics.retain(&mut it.ctx(self.ms), &Text::capped("a"), body);
+        if let Some(digest) = topics.profiles.take_change(&it.me, at(self.ms)) {
+            it.me.set_profile(digest);
+        }
+        self.wait(1);
+    }
+
+    /// Publishes messages that the only subscriber acknowledges and loses, as a forwarder does that dies.
+    fn lose(&mut self, count: usize, bytes: usize) {
+        let before = core::mem::take(&mut self.boards[1].1.subscriber);
+        let heard = self.heard[1].len();
+        (0..count).for_each(|_| self.publish("a", bytes));
+        self.boards[1].1.subscriber = before;
+        self.heard[1].truncate(heard);
+    }
+
+    /// Lets board `index` believe that board `other` speaks wire version 5.
+    fn sees_as_older(&mut self, index: usize, other: usize) {
+        let (node, members) = (self.boards[other].0.me.id(), &mut self.boards[index].0.members);
+        let mut member = members.get(&node).unwrap().clone();
+        member.record.board.wire.1 = 5;
+        members.put(member).unwrap();
+    }
+
+    /// The lengths of the messages that a board has heard, in their order.
+    fn lengths(&self, index: usize) -> Vec<usize> {
+        self.heard[index].iter().flat_map(|it| &it.bodies).map(|it| it.len()).collect()
     }
 
     fn wait(&mut self, ms: u64) {
@@ -62,6 +109,7 @@ impl Run {
         for effect in effects.clone() {
             match effect {
                 Effect::Topics(TopicEffect::Delivery(it)) => self.heard[from].push(it),
+                Effect::Topics(TopicEffect::Retained(_, _, it)) => self.retained.push(it),
                 Effect::Send { to, message } => {
                     let to = self.boards.iter().position(|it| it.0.me.id() == to).unwrap();
                     self.receive(from, to, message);
@@ -80,6 +128,7 @@ impl Run {
         let ctx = &mut it.ctx(self.ms);
         match message {
             _ if self.deaf.contains(&to) => {}
+            Message::TopicData(_) if to == 0 && self.ignores_requests => {}
             Message::TopicData(data) => topics.on_data(ctx, from, data),
             Message::TopicAck(ack) => topics.queues.on_ack(from, ack, ctx.now),
             Message::WantProfiles(want) => topics.profiles.on_want(ctx, from, want),
@@ -154,7 +203,7 @@ fn no_member_can_forge_the_profile_of_another() {
 }
 
 #[test]
-fn the_loss_of_the_first_and_last_messages_is_reported() {
+fn the_loss_of_the_first_and_last_messages_is_repaired() {
     for count in [2, 15] {
         let mut run = Run::new(count, 1..count.into());
         run.publish("b", 9);
@@ -163,19 +212,116 @@ fn the_loss_of_the_first_and_last_messages_is_reported() {
         (0..3).for_each(|_| run.publish("a", 9));
         run.deaf.clear();
         (0..15).for_each(|_| run.wait(1000));
-        assert_eq!(run.counts(leaf, 0), (1, 3));
+        assert_eq!(run.counts(leaf, 0), (4, 0));
     }
 }
 
 #[test]
+fn a_gap_of_several_answers_is_filled_in_order() {
+    let mut run = Run::new(2, [1]);
+    run.publish("a", 1);
+    run.lose(100, 16_000);
+    run.publish("a", 2);
+    assert_eq!(run.lengths(1), [vec![1], vec![16_000; 100], vec![2]].concat());
+    assert_eq!(run.counts(1, 0), (102, 0));
+
+    let frames = run.frames.len();
+    (0..200).for_each(|_| run.wait(1000));
+    assert_eq!(run.frames.len(), frames, "an idle topic sends nothing");
+}
+
+#[test]
+fn only_what_the_publisher_no_longer_has_is_reported() {
+    let mut run = Run::new(2, [1]);
+    run.lose(3, 1);
+    run.wait(20_000);
+    run.lose(2, 2);
+    run.wait(20_000);
+    run.publish("a", 3);
+    assert_eq!((run.lengths(1), run.counts(1, 0).1), (vec![2, 2, 3], 3));
+}
+
+#[test]
+fn a_held_batch_is_delivered_if_the_publisher_does_not_answer() {
+    let mut run = Run::new(2, [1]);
+    run.lose(3, 1);
+    run.ignores_requests = true;
+    run.publish("a", 2);
+    (0..9).for_each(|_| run.wait(1000));
+    assert_eq!(run.counts(1, 0), (0, 0));
+    run.wait(1000);
+    assert_eq!(run.counts(1, 0), (1, 3));
+}
+
+#[test]
+fn a_subscriber_gives_up_a_gap_when_it_holds_too_much() {
+    let mut run = Run::new(2, [1]);
+    run.lose(1, 1);
+    run.ignores_requests = true;
+    (0..250).for_each(|_| run.publish("a", 16_000));
+    assert_eq!(run.counts(1, 0), (0, 0));
+    (0..10).for_each(|_| run.publish("a", 16_000));
+    assert_eq!(run.counts(1, 0), (260, 1));
+}
+
+#[test]
+fn a_gap_of_an_older_publisher_is_reported_at_once() {
+    let mut run = Run::new(2, [1]);
+    run.sees_as_older(1, 0);
+    run.lose(3, 1);
+    run.publish("a", 2);
+    assert_eq!(run.counts(1, 0), (1, 3));
+    assert!(run.frames.iter().all(|it| it.0 == 0), "it is not asked");
+}
+
+#[test]
+fn a_late_subscriber_gets_the_last_retained_message_and_learns_of_its_end() {
+    let mut run = Run::new(2, []);
+    run.retain(Some(1));
+    run.retain(Some(2));
+    run.publish("a", 3);
+    run.wait(3_600_000);
+    run.subscribe(1);
+    let [Some(retained)] = &run.retained[..] else { panic!("{:?}", run.retained) };
+    assert_eq!((retained.body.len(), retained.published), (2, at(100_001)));
+    assert_eq!(run.counts(1, run.ms), (0, 0));
+
+    run.retain(None);
+    assert_eq!(run.retained[1..], [None]);
+}
+
+#[test]
+fn a_lost_retained_message_is_repaired_at_any_age() {
+    let mut run = Run::new(2, [1]);
+    run.deaf = vec![1];
+    run.retain(Some(1));
+    (0..300).for_each(|_| run.wait(1000));
+    run.deaf.clear();
+    run.publish("a", 2);
+    (0..15).for_each(|_| run.wait(1000));
+    assert_eq!((run.lengths(1), run.counts(1, 0).1), (vec![1, 2], 0));
+}
+
+#[test]
+fn profiles_of_wire_versions_5_and_6_are_read_by_both() {
+    let profile = Profile { patterns: List::capped([Text::capped("a")]), ..Profile::default() };
+    let older: Announced = codec::decode(&codec::encode(&profile).unwrap()).unwrap();
+    assert_eq!((older.subscribed("a"), older.subscribed("b")), (Some(Time(0)), None));
+
+    let newer = Announced { patterns_since: List::capped([7]), ..older };
+    assert_eq!(codec::decode(&codec::encode(&newer).unwrap()), Ok(profile));
+}
+
+#[test]
 fn a_subscription_counts_before_the_publisher_knows_it() {
-    for (delay_ms, expected) in [(1000, (2, 0)), (5000, (0, 1))] {
+    for (delay_ms, expected) in [(1000, (2, 0)), (5000, (2, 0)), (40_000, (0, 1))] {
         let mut run = Run::new(2, []);
         run.publish("a", 9);
         let since = run.ms;
+        run.subscribe_unnoticed(1);
         (0..2).for_each(|_| run.publish("a", 9));
         run.wait(delay_ms);
-        run.subscribe(1);
+        run.announce(1);
         assert_eq!((run.counts(1, since), run.counts(1, run.ms)), (expected, (0, 0)));
     }
 }
