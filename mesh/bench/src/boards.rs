@@ -65,6 +65,11 @@ impl Nodes for Boards {
     async fn publish(&self, message: String) -> Result<()> {
         Ok(self.topic.publish(&message).await?)
     }
+
+    fn kill_last(&mut self, count: usize) {
+        // Dropping a board is a crash.
+        self.all.truncate(self.all.len() - count);
+    }
 }
 
 impl Link for Pair {

@@ -70,6 +70,11 @@ impl<const IS_SIGNED: bool> Nodes for Gossipsub<IS_SIGNED> {
     async fn publish(&self, message: String) -> Result<()> {
         Ok(self.nodes[0].send(Command::Publish(message)).await?)
     }
+
+    fn kill_last(&mut self, count: usize) {
+        // Without its sender, the task of a node ends and drops the swarm.
+        self.nodes.truncate(self.nodes.len() - count);
+    }
 }
 
 fn swarm(is_signed: bool) -> Result<Swarm<Behaviour>> {

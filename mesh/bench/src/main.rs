@@ -16,7 +16,7 @@ use self::gossipsub::{Signed, Unsigned};
 use self::iroh::Iroh;
 use self::rounds::{compare, run};
 
-const PARTS: [&str; 5] = ["rate", "traffic", "burst", "call", "stream"];
+const PARTS: [&str; 6] = ["rate", "traffic", "burst", "deaths", "call", "stream"];
 
 fn main() -> Result<()> {
     let usage = format!("usage: hedgerow-bench [--rounds N] [{}]...", PARTS.join("|"));
@@ -66,6 +66,7 @@ fn measure(part: &str, rounds: Option<usize>) -> Result<()> {
         "rate" => [2, 10].into_iter().try_for_each(|nodes| beside_gossipsub!(rate, nodes)),
         "traffic" => beside_gossipsub!(traffic, 10),
         "burst" => beside_gossipsub!(burst, 10),
+        "deaths" => beside_gossipsub!(deaths, 50),
         "call" => beside_iroh!(round_trip),
         "stream" => beside_iroh!(throughput),
         _ => bail!("there is no part `{part}`"),

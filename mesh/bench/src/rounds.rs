@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use rustix::time::{ClockId, clock_gettime};
 
-const ROUND_TIMEOUT: Duration = Duration::from_secs(90);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The named results of one round.
 pub type Figures = Vec<(String, f64)>;

@@ -17,6 +17,11 @@ const SETTLE: Duration = Duration::from_millis(1200);
 const SLOW_MESSAGES: usize = 40;
 const SLOW_INTERVAL: Duration = Duration::from_millis(50);
 const BURST_MESSAGES: usize = 200;
+const DEATHS: usize = 10;
+/// The messages around the deaths, one in each [`SLOW_INTERVAL`]. The nodes die after a quarter of them.
+const DEATH_MESSAGES: usize = 200;
+/// As [`SILENCE`], for messages that come only after a death was noticed.
+const REPAIR_SILENCE: Duration = Duration::from_secs(15);
 
 /// Connected nodes with one topic. The first one publishes.
 pub trait Nodes: Sized {
@@ -27,6 +32,8 @@ pub trait Nodes: Sized {
     /// All other nodes subscribe.
     async fn subscribe(&mut self) -> Result<Counts>;
     async fn publish(&self, message: String) -> Result<()>;
+    /// Ends the last nodes without a shutdown.
+    fn kill_last(&mut self, count: usize);
 }
 
 /// How many messages each subscriber has heard.
@@ -47,8 +54,12 @@ impl Counts {
 
     /// Waits until all have heard that many messages, or for silence. Returns the time of the last arrival.
     async fn reach(&self, count: usize) -> Instant {
+        self.reach_unless_silent(count, SILENCE).await
+    }
+
+    async fn reach_unless_silent(&self, count: usize, silence: Duration) -> Instant {
         let (mut last, mut known) = (Instant::now(), 0);
-        while self.least() < count && last.elapsed() < SILENCE {
+        while self.least() < count && last.elapsed() < silence {
             sleep(Duration::from_millis(1)).await;
             let total = self.each().sum();
             if total > known {
@@ -64,19 +75,7 @@ pub async fn rate<N: Nodes>(nodes: usize) -> Result<Figures> {
     let counts = nodes.subscribe().await?;
     for (bytes, pause) in [(100, SETTLE), (1000, SETTLE / 4)] {
         sleep(pause).await;
-        counts.0.iter().for_each(|it| it.store(0, Relaxed));
-        let (start, cpu, mut sent) = (Instant::now(), cpu_us(), 0_usize);
-        while start.elapsed() < DURATION {
-            counts.reach(sent.saturating_sub(N::AHEAD_MAX)).await;
-            nodes.publish("x".repeat(bytes)).await?;
-            sent += 1;
-        }
-        let (time, heard) = (counts.reach(sent).await - start, counts.least() as f64);
-        figures.extend([
-            (format!("{bytes} B: messages/s"), heard / time.as_secs_f64()),
-            (format!("{bytes} B: CPU µs each"), (cpu_us() - cpu) / heard),
-            (format!("{bytes} B: lost"), counts.lost(sent)),
-        ]);
+        figures.extend(flood(&nodes, &counts, bytes).await?);
     }
     Ok(figures)
 }
@@ -108,6 +107,49 @@ pub async fn burst<N: Nodes>(nodes: usize) -> Result<Figures> {
     Ok(vec![
         ("lost".into(), counts.lost(BURST_MESSAGES)),
         ("ms until the last arrival".into(), time.as_secs_f64() * 1e3),
+    ])
+}
+
+pub async fn deaths<N: Nodes>(nodes: usize) -> Result<Figures> {
+    let mut nodes = N::start(nodes).await?;
+    let mut counts = nodes.subscribe().await?;
+    counts.0.truncate(counts.0.len() - DEATHS);
+    sleep(SETTLE * 3).await;
+
+    let mut ticks = interval(SLOW_INTERVAL);
+    for number in 0..DEATH_MESSAGES {
+        ticks.tick().await;
+        if number == DEATH_MESSAGES / 4 {
+            nodes.kill_last(DEATHS);
+        }
+        nodes.publish("x".repeat(100)).await?;
+    }
+    let end = Instant::now();
+    let delay = counts.reach_unless_silent(DEATH_MESSAGES, REPAIR_SILENCE).await - end;
+
+    let mut figures = vec![
+        ("lost at survivors".into(), counts.lost(DEATH_MESSAGES)),
+        ("ms until the last arrival".into(), delay.as_secs_f64() * 1e3),
+    ];
+    figures.extend(flood(&nodes, &counts, 100).await?);
+    Ok(figures)
+}
+
+/// Publishes messages of this size as fast as the nodes take them.
+async fn flood<N: Nodes>(nodes: &N, counts: &Counts, bytes: usize) -> Result<Figures> {
+    counts.0.iter().for_each(|it| it.store(0, Relaxed));
+    let (start, cpu, mut sent) = (Instant::now(), cpu_us(), 0_usize);
+    while start.elapsed() < DURATION {
+        counts.reach(sent.saturating_sub(N::AHEAD_MAX)).await;
+        nodes.publish("x".repeat(bytes)).await?;
+        sent += 1;
+    }
+
+    let (time, heard) = (counts.reach(sent).await - start, counts.least() as f64);
+    Ok(vec![
+        (format!("{bytes} B: messages/s"), heard / time.as_secs_f64()),
+        (format!("{bytes} B: CPU µs each"), (cpu_us() - cpu) / heard),
+        (format!("{bytes} B: lost"), counts.lost(sent)),
     ])
 }
 
