@@ -1,9 +1,10 @@
-//! Topics under load, and metadata.
+//! Topics under load and faults, retained messages, raw bytes, and metadata.
 
 use std::time::Duration;
 
-use futures::StreamExt;
-use hedgerow::mesh::{Heard, Limit, MeshError};
+use futures::{FutureExt, StreamExt};
+use hedgerow::Mesh;
+use hedgerow::mesh::{Heard, Limit, MeshError, PublishError, Raw, Subscriber};
 
 use super::in_memory;
 
@@ -50,23 +51,157 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_that_was_away_learns_how_many_messages_it_has_missed() {
+async fn a_board_that_was_away_gets_what_the_publisher_still_has_and_learns_of_the_rest() {
     let mut meshes = in_memory(2).await;
     let (topic, mut heard) =
         (meshes[0].topic("t").unwrap(), meshes[1].topic("t").unwrap().subscribe());
-    topic.publish(&0).await.unwrap();
-    assert_eq!(heard.next().await, Some(Heard::Message(meshes[0].id(), 0)));
+    topic.publish(&(0, String::new())).await.unwrap();
+    assert_eq!(heard.next().await, Some(Heard::Message(meshes[0].id(), (0, String::new()))));
     meshes.cut(&[1]);
     let away = meshes[1].id();
     meshes[0]
         .until(|all| all.with_id(away).unwrap().standing == super::Standing::Down)
         .await
         .unwrap();
-    (1..=5).for_each(|number| topic.try_publish(&number).unwrap());
-    // The publisher keeps its messages for 3 s.
-    tokio::time::sleep(super::Duration::from_secs(5)).await;
+    // The publisher keeps 4 MiB, which is less than these messages.
+    for number in 1..=300 {
+        topic.publish(&(number, "x".repeat(16_000))).await.unwrap();
+    }
+    // This returns when the node has taken all earlier messages of the topic.
+    topic.clear_retained().await.unwrap();
     meshes.heal();
-    assert_eq!(heard.next().await, Some(Heard::Lagged(5)));
+
+    let Some(Heard::Lagged(missed)) = heard.next().await else { panic!("4.8 MB were kept") };
+    assert!(matches!(heard.next().await, Some(Heard::Message(_, it)) if it.0 == missed + 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_death_of_forwarders_costs_the_other_subscribers_nothing() {
+    // The publisher splits 14 subscribers into pairs by their ids, and the first of a pair forwards to the second.
+    let mut meshes = in_memory(15).await;
+    let mut boards = Vec::from_iter(1..15);
+    boards.sort_by_key(|board| meshes[*board].id());
+    let subscribe = |board: &usize| meshes[*board].topic("t").unwrap().subscribe();
+    let mut subscribers = Vec::from_iter(boards.iter().map(subscribe));
+    let topic = meshes[0].topic::<u32>("t").unwrap();
+    topic.publish(&0).await.unwrap();
+    for subscriber in &mut subscribers {
+        assert_eq!(next(subscriber).await.1, 0);
+    }
+
+    for index in [2, 0] {
+        meshes.crash(boards[index]);
+        subscribers.remove(index);
+    }
+    // The messages continue while the publisher finds other forwarders, so that later ones overtake the lost ones.
+    let (mut ticks, mut last) = (tokio::time::interval(Duration::from_millis(200)), 0);
+    while meshes[0].members().up() > 13 {
+        ticks.tick().await;
+        last += 1;
+        topic.publish(&last).await.unwrap();
+    }
+
+    assert!(last > 0, "no message went to a dead forwarder");
+    for subscriber in &mut subscribers {
+        for number in 1..=last {
+            assert_eq!(next(subscriber).await.1, number);
+        }
+    }
+}
+
+/// The topic and the value of the next message, and whether it is a retained one.
+async fn next(subscriber: &mut Subscriber<u32>) -> (String, u32, bool) {
+    match tokio::time::timeout(Duration::from_secs(60), subscriber.next()).await {
+        Ok(Some(Heard::Message(_, value))) => {
+            (subscriber.topic().to_owned(), value, subscriber.is_retained())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Whether a new subscription gets a message at once, from a copy on its board.
+fn has_copy(mesh: &Mesh, topic: &str) -> bool {
+    mesh.topic::<u32>(topic).unwrap().subscribe_all().next().now_or_never().is_some()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_later_subscription_first_gets_the_last_retained_message() {
+    let mut meshes = in_memory(2).await;
+    let gate = meshes[0].topic::<u32>("gate:barn").unwrap();
+    let mut own = gate.subscribe_all();
+    gate.publish_retained(&1).await.unwrap();
+    gate.publish_retained(&2).await.unwrap();
+    assert_eq!(next(&mut own).await, ("gate:barn".into(), 1, false));
+    assert_eq!(next(&mut gate.subscribe_all()).await, ("gate:barn".into(), 2, true));
+
+    // The board may get a message from just before its first subscription as a new one, and the one before it, too.
+    let mut first = meshes[1].topic("gate:*").unwrap().subscribe();
+    while next(&mut first).await.1 != 2 {}
+
+    // The publisher may not notice this restart, after which the board has the same subscription as before.
+    meshes.restart(1).await.unwrap();
+    let mut first = meshes[1].topic("gate:*").unwrap().subscribe();
+    while next(&mut first).await.1 != 2 {}
+
+    let mut second = meshes[1].topic("gate:barn").unwrap().subscribe();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 2, true));
+    gate.publish(&3).await.unwrap();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 3, false));
+    let mut third = meshes[1].topic("gate:barn").unwrap().subscribe();
+    assert_eq!(next(&mut third).await, ("gate:barn".into(), 2, true));
+
+    gate.clear_retained().await.unwrap();
+    gate.publish(&4).await.unwrap();
+    assert_eq!(next(&mut second).await, ("gate:barn".into(), 4, false));
+    assert!(!has_copy(&meshes[0], "gate:*") && !has_copy(&meshes[1], "gate:*"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_retained_message_outlasts_a_crash_of_its_publisher_until_the_restart() {
+    let mut meshes = in_memory(2).await;
+    let mut heard = meshes[0].topic("t").unwrap().subscribe();
+    meshes[1].topic("t").unwrap().publish_retained(&1).await.unwrap();
+    assert_eq!(next(&mut heard).await.1, 1);
+
+    meshes.crash(1);
+    meshes.meet(1).await.unwrap();
+    assert!(has_copy(&meshes[0], "t"));
+
+    meshes.restart(1).await.unwrap();
+    super::until("the copy has ended", async || !has_copy(&meshes[0], "t")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_retains_a_limited_number_of_messages_and_bytes() {
+    let meshes = in_memory(1).await;
+    let topic = |number: usize| meshes[0].topic::<Raw>(&number.to_string()).unwrap();
+    for (bytes, fitting) in [(16 << 10, 64), (0, 512)] {
+        let message = Raw(vec![7; bytes]);
+        for number in 0..fitting {
+            topic(number).publish_retained(&message).await.unwrap();
+        }
+        let refused = topic(fitting).publish_retained(&message).await;
+        assert!(matches!(refused, Err(PublishError::TooManyRetained { .. })), "{refused:?}");
+
+        topic(0).publish_retained(&message).await.unwrap();
+        topic(0).clear_retained().await.unwrap();
+        topic(fitting).publish_retained(&message).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raw_bytes_travel_unchanged_and_an_unreadable_message_keeps_them() {
+    let meshes = in_memory(2).await;
+    let mut raw = meshes[1].topic::<Raw>("t").unwrap().subscribe();
+    let mut typed = meshes[1].topic::<u32>("t").unwrap().subscribe();
+    let (from, bytes) = (meshes[0].id(), Raw(vec![0, 255, b'"']));
+    meshes[0].topic("t").unwrap().publish(&bytes).await.unwrap();
+    meshes[0].topic("t").unwrap().publish(&21).await.unwrap();
+
+    assert!(matches!(typed.next().await, Some(Heard::Garbled(..))));
+    assert_eq!(typed.bytes(), bytes.0);
+    assert_eq!(raw.next().await, Some(Heard::Message(from, bytes)));
+    assert_eq!(raw.next().await, Some(Heard::Message(from, Raw(b"21".to_vec()))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
