@@ -16,9 +16,8 @@ PORTS = {"with": 5440, "without": 5441}
 NO_HISTORY = {"keep_states.hourly": 0, "keep_states.daily": 0}
 STEADY_RATE = 25
 DAY_S = 24 * 3600
-TABLES = 10
 # With its share of the page, a row has a kilobyte.
-FILL = "CREATE TABLE t{} AS SELECT n, repeat(md5(n::text), 30) AS text FROM generate_series(1, {}) n"
+FILL = "CREATE TABLE words AS SELECT n, repeat(md5(n::text), 30) AS text FROM generate_series(1, {}) n"
 
 
 def start_servers(boards: Testbed, plan: Plan) -> None:
@@ -69,27 +68,25 @@ def day(plan: Plan) -> Iterator[str]:
 
 
 def drop(plan: Plan) -> Iterator[str]:
-    port, rows = PORTS["with"], 5000 if plan.is_quick else 440_000
+    port, rows = PORTS["with"], 50_000 if plan.is_quick else 4_700_000
     with testbed(plan.program, "drop", plan.preset) as boards:
         boards.give_disks("7200M")
         boards.form(1)
         *shell, script = start_script("state/data", port)
-        # The tables are then written once.
+        # The table is then written once.
         command = [*shell, f"{script} -c wal_level=minimal -c max_wal_senders=0"]
         boards.run_service("with", command, {"engine": "log"}, "postgres")
         until("the server answers", partial(answers, port))
-        for table in range(TABLES):
-            client("psql", port, "-Xc", FILL.format(table, rows))
-        client("psql", port, "-Xc", "VACUUM", "-c", "CHECKPOINT")
+        client("psql", port, "-Xc", FILL.format(rows), "-c", "CHECKPOINT")
         boards.order("b1", "checkpoint", "with")
         disk = shutil.disk_usage(boards.place / "b1")
 
         # Only the log has this row.
-        client("psql", port, "-Xc", "INSERT INTO t0 VALUES (0)")
+        client("psql", port, "-Xc", "INSERT INTO words VALUES (0)")
         time.sleep(2)
         moment = f"{datetime.now(UTC):%FT%TZ}"
         time.sleep(2)
-        client("psql", port, "-Xc", "DROP TABLE t0", "-c", "CHECKPOINT")
+        client("psql", port, "-Xc", "DROP TABLE words", "-c", "CHECKPOINT")
 
         began, samples = time.monotonic(), [agent_mb(boards)]
         with ThreadPoolExecutor() as pool:
@@ -100,7 +97,7 @@ def drop(plan: Plan) -> Iterator[str]:
         until("the server answers again", partial(answers, port))
         seconds = time.monotonic() - began
 
-        if (found := int(client("psql", port, "-XAtc", "SELECT count(*) FROM t0"))) != rows + 1:
+        if (found := int(client("psql", port, "-XAtc", "SELECT count(*) FROM words"))) != rows + 1:
             raise Failure(f"the table has {found} rows, not {rows + 1}")
         used = f"{disk.used / 1e9:.1f} GB, {disk.used / (disk.used + disk.free):.0%} of the disk"
-        yield f"a tenth of {used}: back after {seconds:.1f} s; the agent had at most {max(samples):.0f} MB"
+        yield f"{used}: back after {seconds:.1f} s; the agent had at most {max(samples):.0f} MB"
