@@ -2,16 +2,16 @@
 //!
 //! ```text
 //! file  = frame*
-//! frame = offset u32 | length u32 | body | first 8 bytes of BLAKE3(all before)
+//! frame = offset u32 | length u32 | !(offset ^ length) | body | first 8 bytes of BLAKE3(all before)
 //! ```
 //!
-//! A frame names its own offset, so a reader can cheaply look for frames behind a damaged one.
+//! The head of a frame can be checked by itself. So a reader can tell a torn last frame from damage in earlier ones.
 
 use bincode::config::standard;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const HEAD_BYTES: usize = 8;
+const HEAD_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 8;
 /// The most memory that one record of a file may ask for. All maps fit.
 const RECORD_BYTES_MAX: usize = 1 << 30;
@@ -21,7 +21,8 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// A record as the frame at this offset of its file.
 pub fn encode(offset: u64, record: &impl Serialize) -> Vec<u8> {
     let body = encode_message(record);
-    let head = [offset as u32, body.len() as u32].map(u32::to_le_bytes);
+    let (offset, length) = (offset as u32, body.len() as u32);
+    let head = [offset, length, !(offset ^ length)].map(u32::to_le_bytes);
     let mut frame = [head.as_flattened(), &body].concat();
     frame.extend(checksum(&frame));
     frame
@@ -35,9 +36,11 @@ pub fn decode<T: DeserializeOwned>(file: &[u8], offset: usize) -> Option<(T, usi
     Some((record, offset + HEAD_BYTES + body.len() + CHECKSUM_BYTES))
 }
 
-/// Whether an intact frame begins at this offset or later.
-pub(crate) fn has_frame_from(file: &[u8], offset: usize) -> bool {
-    (offset..file.len()).any(|at| body_at(file, at).is_some())
+/// Whether the bytes from this offset on can be a single frame that a power cut has torn.
+pub(crate) fn may_be_torn(file: &[u8], offset: usize) -> bool {
+    let claimed_end = end_of_body(file, offset).map(|end| end.saturating_add(CHECKSUM_BYTES));
+    let has_later_head = (offset + 1..file.len()).any(|at| end_of_body(file, at).is_some());
+    claimed_end.map_or(!has_later_head, |end| end >= file.len())
 }
 
 pub fn encode_message(message: &impl Serialize) -> Vec<u8> {
@@ -51,14 +54,17 @@ pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 fn body_at(file: &[u8], offset: usize) -> Option<&[u8]> {
-    let frame = file.get(offset..)?;
-    let [own_offset, length] = frame.as_chunks().0.first_chunk()?.map(u32::from_le_bytes);
-    if own_offset != offset as u32 {
-        return None;
-    }
-
-    let (covered, rest) = frame.split_at_checked(HEAD_BYTES.checked_add(length as usize)?)?;
+    let (covered, rest) = file.split_at_checked(end_of_body(file, offset)?)?;
+    let covered = &covered[offset..];
     rest.starts_with(&checksum(covered)).then(|| &covered[HEAD_BYTES..])
+}
+
+/// None: no intact head is at this offset.
+fn end_of_body(file: &[u8], offset: usize) -> Option<usize> {
+    let head = file.get(offset..)?.as_chunks().0.first_chunk()?;
+    let [own_offset, length, check] = head.map(u32::from_le_bytes);
+    let is_intact = own_offset == offset as u32 && check == !(own_offset ^ length);
+    (offset + HEAD_BYTES).checked_add(length as usize).filter(|_| is_intact)
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {

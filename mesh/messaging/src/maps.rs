@@ -120,7 +120,7 @@ pub enum Response {
 }
 
 /// The keys that a watch or a list is about.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Selector {
     pub key: Key,
     pub is_prefix: bool,

@@ -34,7 +34,9 @@ pub fn outboxes_with_backlog(home: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in outboxes.into_iter().flatten() {
         let folder = entry?.path();
-        if Outbox::open(FolderDisk(folder.clone()), SEGMENT_BYTES, 0)?.pending_bytes() > 0 {
+        if folder.is_dir()
+            && Outbox::open(FolderDisk(folder.clone()), SEGMENT_BYTES, 0)?.pending_bytes() > 0
+        {
             found.push(folder);
         }
     }
@@ -50,21 +52,27 @@ impl Client {
         });
     }
 
-    /// The names of the queues whose only copy of some messages is on this board. Empty if the disk does not answer.
-    pub(crate) async fn queues_with_backlog(&self) -> Vec<String> {
-        let read = self.read_disk(|this| outboxes_with_backlog(&this.home));
-        let folders = read.await.and_then(Result::ok).unwrap_or_default();
-        folders.iter().filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned())).collect()
+    /// The names of the queues whose only copy of some messages is on this board.
+    pub(crate) async fn queues_with_backlog(&self) -> io::Result<Vec<String>> {
+        let read = self.read_disk(|this| outboxes_with_backlog(&this.home)).await;
+        let folders = read.ok_or_else(|| io::Error::other("the disk does not answer"))??;
+        Ok(folders.iter().filter_map(|it| Some(it.file_name()?.to_str()?.to_owned())).collect())
     }
 
     /// A board that has left its mesh can never send its outboxes.
     pub(crate) async fn check_outboxes_are_empty(&self) -> Result<(), ReplyError> {
-        let Some(queue) = self.queues_with_backlog().await.pop() else { return Ok(()) };
-        let message = format!(
-            "the outbox of the queue `{queue}` has the only copy of some messages: let a receiver take them first, or give \
-             them up with `hedgerow --home {} leave --force`",
-            quote(&self.home.to_string_lossy())
-        );
+        let why = match self.queues_with_backlog().await.as_deref() {
+            Ok([]) => return Ok(()),
+            Ok([queue, ..]) => format!(
+                "the outbox of the queue `{queue}` has the only copy of some messages: let a receiver take them first"
+            ),
+            Err(error) => format!(
+                "the outboxes of queues may have messages, and cannot be read ({error}): try again"
+            ),
+        };
+        let home = self.home.to_string_lossy();
+        let home = quote(&home);
+        let message = format!("{why}, or give them up with `hedgerow --home {home} leave --force`");
         Err(ReplyError { code: "outbox-not-empty".to_owned(), message })
     }
 

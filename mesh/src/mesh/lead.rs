@@ -120,6 +120,8 @@ impl Leader {
     }
 
     /// For how long it is certain that no other leader exists. Once it is zero, it stays zero.
+    ///
+    /// [`Mesh::shutdown`] ends that time early. So finish the leader's step before you call it.
     pub fn time_left(&self) -> Duration {
         // The task ends with the leadership, and with the board.
         let has_ended = self.lease.has_changed().is_err();

@@ -14,6 +14,7 @@ use crate::agent::Client;
 
 /// How long a shutdown waits for the release of its leaderships, and for the cache of the maps.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const RESUME_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// It outlasts a takeover of the maps on a quiet network, and both together stay below 3 s.
 const AUTO_LEADER_LEASE: Duration = Duration::from_millis(1800);
 
@@ -45,7 +46,17 @@ impl Messaging {
     pub(super) fn resume_queues(&self) {
         let this = self.clone();
         self.client.spawn(async move {
-            for name in this.client.queues_with_backlog().await {
+            let names = loop {
+                match this.client.queues_with_backlog().await {
+                    Ok(names) => break names,
+                    Err(error) => {
+                        tracing::warn!("the outboxes of queues cannot be read yet: {error}")
+                    }
+                }
+                tokio::time::sleep(RESUME_RETRY_DELAY).await;
+            };
+
+            for name in names {
                 if let Err(error) = this.queue::<()>(&name) {
                     tracing::warn!("the outbox of the queue `{name}` is not sent: {error}");
                 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::selectors::Selectors;
 use super::table::Table;
-use super::{KEY_BYTES_MAX, Key, Update, WATCHES_MAX, WatchRequest, cost};
+use super::{KEY_BYTES_MAX, Key, Selector, Update, WATCHES_MAX, WatchRequest, cost};
 
 /// An update ends with the entry that exceeds this size.
 const UPDATE_BYTES: usize = 128 << 10;
@@ -24,8 +24,8 @@ pub(super) struct Feed {
     selectors: Selectors,
     /// The watches that the board has added since the last update.
     added: BTreeSet<u64>,
-    /// The watches that lack a part of their keys, with the first such key.
-    scans: BTreeMap<u64, Key>,
+    /// The watches that lack a part of their keys, by their selector and the first such key. Equal ones share a scan.
+    scans: BTreeMap<(Selector, Key), BTreeSet<u64>>,
     /// The watches that are complete as soon as `changed` is empty.
     scanned: BTreeSet<u64>,
     changed: BTreeSet<Key>,
@@ -48,7 +48,6 @@ impl Feed {
             WatchRequest::Remove(id) => {
                 self.selectors.remove(id);
                 self.added.remove(&id);
-                self.scans.remove(&id);
                 self.scanned.remove(&id);
                 true
             }
@@ -72,8 +71,13 @@ impl Feed {
         let mut update = Update::default();
         update.begun.extend(std::iter::from_fn(|| self.added.pop_first()).take(BEGUN_MAX));
         for id in &update.begun {
-            self.scans.extend(self.selectors.get(*id).map(|selector| (*id, selector.key.clone())));
+            let Some(selector) = self.selectors.get(*id) else { continue };
+            self.scans.entry((selector.clone(), selector.key.clone())).or_default().insert(*id);
         }
+        self.scans.retain(|_, ids| {
+            ids.retain(|id| self.selectors.get(*id).is_some());
+            !ids.is_empty()
+        });
 
         // Changes and scans each have their own share, so that neither can starve the other.
         let mut bytes = 0;
@@ -96,19 +100,18 @@ impl Feed {
     /// Adds the next entries that new watches lack.
     fn scan(&mut self, table: &Table, update: &mut Update) {
         let mut bytes = 0;
-        while let Some((id, first)) = self.scans.pop_first() {
-            let Some(selector) = self.selectors.get(id) else { continue };
+        while let Some(((selector, first), ids)) = self.scans.pop_first() {
             let selected = table.entries_from(&first).take_while(|(key, _)| selector.selects(key));
 
             for (key, entry) in selected {
                 if bytes >= UPDATE_BYTES {
-                    self.scans.insert(id, key);
+                    self.scans.entry((selector.clone(), key)).or_default().extend(ids);
                     return;
                 }
                 bytes += cost(&key, entry.json.as_deref());
                 update.entries.push((key, entry));
             }
-            self.scanned.insert(id);
+            self.scanned.extend(ids);
         }
     }
 }

@@ -1,12 +1,13 @@
 //! The files of the maps: a log in segments, which is cleaned from its old end.
 //!
-//! Each commit appends one frame to the newest segment, `log-N`. When the log is twice as large as the maps, a commit also
-//! carries the entries of the oldest segment that are still current, and that segment is removed. So no commit rewrites all
+//! Each commit appends one frame to the newest segment, `log-N`. When the log is twice as large as the maps, the next commits
+//! also carry the entries of the oldest segment that are still current, and that segment is then removed. So no commit rewrites all
 //! maps, and a closed segment never changes. The idea is from Rosenblum and Ousterhout, "The Design and Implementation of a
 //! Log-Structured File System", section 3.3.
 //!
 //! A process never appends to the segment of an earlier one, whose end may be torn. The first frame of a segment says where
-//! the segment before it ends, so only the last frame of the whole log can be mistaken for a torn one.
+//! the segment before it ends, and the file `newest` names the last segment. So only damage at the end of that segment can be
+//! mistaken for a torn write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::table::Change;
-use super::{BYTES_MAX, Record, State, legacy};
+use super::{BYTES_MAX, Record, State, cost, legacy};
 use crate::disk::{Disk, numbered, unless_missing};
 use crate::frames;
 
@@ -25,6 +26,7 @@ const SEGMENT_BYTES_MAX: u64 = 2 * BYTES_MAX as u64;
 /// The log may have this many segments more than its content needs.
 const SPARE_SEGMENTS: u64 = 4;
 const PREFIX: &str = "log-";
+const NEWEST: &str = "newest";
 /// The file with the version of a hosted state. Release 0.4.0 refuses to start from a version above 0.
 const VERSION: &str = ".version";
 
@@ -46,6 +48,10 @@ pub struct Log {
     /// The files that the last frame has replaced. They stay until another frame follows it, because damage in the last frame
     /// looks like a torn write.
     obsolete: Vec<String>,
+    /// The changes of the oldest segment that no commit has looked at yet.
+    unmoved: Vec<Change>,
+    /// What the last commit has written beside moved changes. The cleaning must keep up with that.
+    last_new_bytes: u64,
 }
 
 /// What the log needs in the next record, beside the new changes.
@@ -70,8 +76,15 @@ impl Log {
     /// Reads the state. A folder without a log may have one of release 0.4.0. Nothing is written.
     pub fn open(disk: &dyn Disk, segment_bytes: u64) -> Result<(Self, State), LogError> {
         let mut segments = numbered(&disk.list()?, PREFIX);
-        let mut log =
-            Self { segment_bytes, segments: BTreeMap::new(), is_open: false, obsolete: Vec::new() };
+        let (is_open, obsolete, unmoved, last_new_bytes) = Default::default();
+        let mut log = Self {
+            segment_bytes,
+            segments: BTreeMap::new(),
+            is_open,
+            obsolete,
+            unmoved,
+            last_new_bytes,
+        };
 
         // The last frame says which segments count. A newest segment without one was being created.
         let mut newest = read_newest(disk, &segments)?;
@@ -79,6 +92,13 @@ impl Log {
             segments.remove(&unfinished.0);
             newest = read_newest(disk, &segments)?;
         }
+        if let Some(named) = unless_missing(disk.read(NEWEST, size_of::<u64>() as u64))? {
+            let named = named.try_into().map_or(u64::MAX, u64::from_le_bytes);
+            if newest.as_ref().is_none_or(|(found, _)| *found < named) {
+                return Err(damaged(named));
+            }
+        }
+
         let Some((last, frames)) = newest else { return Ok((log, legacy::read(disk)?)) };
         let oldest = frames.last().ok_or_else(|| damaged(last))?.oldest;
         drop(frames);
@@ -108,15 +128,8 @@ impl Log {
         live_bytes: usize,
         take_record: impl FnOnce(Extras) -> Record,
     ) -> io::Result<u64> {
-        let mut extras = Extras { all_entries: self.segments.is_empty(), ..Extras::default() };
-        let is_cleaning = self.is_too_long(live_bytes);
-        if is_cleaning {
-            match self.changes_of_oldest(disk) {
-                Some(changes) => extras.old_changes = changes,
-                // The table in memory is still intact.
-                None => extras.all_entries = true,
-            }
-        }
+        let (mut extras, moved_bytes) = self.plan_cleaning(disk, live_bytes);
+        let frees_oldest = moved_bytes.is_some() && self.unmoved.is_empty();
 
         let newest = self.segments.last_key_value().map(|(number, length)| (*number, *length));
         let open = newest.filter(|(_, length)| self.is_open && *length < self.segment_bytes);
@@ -127,11 +140,11 @@ impl Log {
         extras.all_results = offset == 0;
 
         let oldest = match self.segments.first_key_value() {
-            Some((first, _)) if !extras.all_entries => first + u64::from(is_cleaning),
+            Some((first, _)) if !extras.all_entries => first + u64::from(frees_oldest),
             _ => number,
         };
         let previous_bytes = self.segments.range(..number).next_back().map_or(0, |it| *it.1);
-        let frees_files = is_cleaning || extras.all_entries;
+        let frees_files = frees_oldest || extras.all_entries;
         let frame = Frame { oldest, previous_bytes, record: take_record(extras) };
 
         let (name, bytes) = (name_of(number), frames::encode(offset, &frame));
@@ -139,8 +152,10 @@ impl Log {
         disk.sync(&name)?;
         if offset == 0 {
             disk.sync_folder()?;
+            disk.replace(NEWEST, &number.to_le_bytes())?;
         }
         self.segments.insert(number, offset + bytes.len() as u64);
+        self.last_new_bytes = (bytes.len() as u64).saturating_sub(moved_bytes.unwrap_or(0));
 
         for name in self.obsolete.drain(..) {
             unless_missing(disk.remove(&name))?;
@@ -150,6 +165,31 @@ impl Log {
             self.obsolete = obsolete_files(disk, oldest)?;
         }
         Ok(frame.record.version)
+    }
+
+    /// Chooses the old changes for the next commit. Returns their cost, if the log is being cleaned.
+    fn plan_cleaning(&mut self, disk: &dyn Disk, live_bytes: usize) -> (Extras, Option<u64>) {
+        let all = || (Extras { all_entries: true, ..Extras::default() }, None);
+        if self.segments.is_empty() {
+            return all();
+        }
+        if self.unmoved.is_empty() {
+            if !self.is_too_long(live_bytes) {
+                return (Extras::default(), None);
+            }
+            // If that segment is damaged, the table in memory is still intact.
+            let Some(changes) = self.changes_of_oldest(disk) else { return all() };
+            self.unmoved = changes;
+        }
+
+        let (mut old_changes, mut bytes) = (Vec::new(), 0);
+        while bytes < self.segment_bytes + 4 * self.last_new_bytes
+            && let Some(change) = self.unmoved.pop()
+        {
+            bytes += cost(&change.key, change.json.as_deref()) as u64;
+            old_changes.push(change);
+        }
+        (Extras { old_changes, ..Extras::default() }, Some(bytes))
     }
 
     /// Each segment counts as a full one, because each start begins a short one.
@@ -204,7 +244,7 @@ fn read_newest(
     let (frames, length) = decode_segment(&bytes);
 
     // A frame is written only when the one before it is synced. So a power cut tears only the last one.
-    if frames::has_frame_from(&bytes, length as usize) {
+    if !frames::may_be_torn(&bytes, length as usize) {
         return Err(damaged(number));
     }
     Ok(Some((number, frames)))

@@ -165,6 +165,52 @@ fn each_flipped_bit_is_noticed_or_costs_only_the_last_commit() {
 }
 
 #[test]
+fn a_lost_end_of_several_commits_is_no_torn_write() {
+    let mut bench = Bench::new();
+    (0..4).for_each(|key| drop(bench.put(&key.to_string(), Some("1"))));
+    let is_damaged = |disk: &MemoryDisk| matches!(Log::open(disk, 1000), Err(LogError::Damaged(_)));
+
+    let mut zeroed = bench.disk.clone();
+    let file = zeroed.files.get_mut("log-1").unwrap();
+    let (_, second_frame) = crate::frames::decode::<()>(file, 0).unwrap();
+    file[second_frame + 20..].fill(0);
+    assert!(is_damaged(&zeroed));
+
+    bench.disk.remove("log-1").unwrap();
+    assert!(is_damaged(&bench.disk));
+}
+
+#[test]
+fn a_large_segment_is_cleaned_in_small_commits() {
+    let mut bench = Bench::new();
+    let keys = Vec::from_iter((0..100).map(|key| key.to_string()));
+    let large = "1".repeat(100);
+    let write =
+        bench.request(&Vec::from_iter(keys.iter().map(|key| (&**key, Some(&*large)))), None);
+    bench.ask(write);
+
+    (0..1000).for_each(|_| drop(bench.put("busy", Some("2"))));
+    assert!(bench.disk.list().unwrap().values().all(|length| *length < 4000));
+    assert_eq!(bench.restart().get("99"), Some(large));
+}
+
+#[test]
+fn equal_watches_share_their_entries() {
+    let (mut bench, mut watches) = (Bench::new(), Watches::default());
+    bench.put("a", Some("1"));
+    let (feed, lists) =
+        (bench.service.open_feed(), [(); 9].map(|()| watches.add(prefix(""), true)));
+    while let Some(request) = watches.next_request() {
+        bench.service.on_watch_request(feed, request);
+    }
+
+    let update = bench.service.take_update(feed, false, LEASE).unwrap();
+    assert_eq!(update.entries.len(), 1);
+    watches.on_update(update);
+    assert!(lists.iter().all(|list| watches.take_list(list.unwrap()).unwrap().len() == 1));
+}
+
+#[test]
 fn a_running_service_replaces_a_damaged_segment() {
     let mut bench = Bench::new();
     bench.put("old", Some("1"));
@@ -275,7 +321,7 @@ fn the_files_of_release_0_4_become_a_log_with_their_results_and_leaders() {
         bench.ask(Request::Leader { name: "l".into() }),
         Some(Response::Leader(Some((8, None))))
     );
-    assert!(bench.disk.files.keys().eq([".version", "log-1", "log-2"]));
+    assert!(bench.disk.files.keys().eq([".version", "log-1", "log-2", "newest"]));
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl KeyWatch {
     /// The next content of the key, and whether it is stale. None: this board has stopped.
     async fn next(&mut self, session: &Session) -> Option<(Versioned, bool)> {
         let cache = session.cache().await;
-        let stale_at = Instant::now() + STALE_AFTER;
+        let (stale_at, cached_at_start) = (Instant::now() + STALE_AFTER, cache.get(&self.key));
 
         loop {
             let (link, before) = (self.watch.link(), cache.get(&self.key));
@@ -127,11 +127,17 @@ impl KeyWatch {
             let is_overdue = self.last.is_none() && stale_at <= Instant::now();
             let next = match fresh {
                 Some(found) => {
-                    // This board may have written a newer value meanwhile, so only a removal replaces a higher version.
+                    // A lower version replaces the cached one after a restore, but not if this board has written that one
+                    // since. A removal has no version to compare.
+                    let known = self
+                        .last
+                        .as_ref()
+                        .map(|(last, _)| last.clone())
+                        .or(cached_at_start.clone());
                     cache.put(
                         self.key.clone(),
                         found.clone(),
-                        before.filter(|_| found.json.is_none()),
+                        if found.json.is_some() { known } else { before },
                     );
                     Some((found, link == Link::Silent))
                 }

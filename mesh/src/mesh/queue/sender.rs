@@ -157,11 +157,10 @@ impl Sender {
 
     /// Call it after each change of the outbox.
     fn note_backlog(&self, outbox: &Outbox, has_refused: bool) {
-        let pending = outbox.pending_bytes();
-        let is_half_full = pending > self.capacity.load(Ordering::Relaxed) / 2;
-        let stays_full = is_half_full && self.is_full.load(Ordering::Relaxed);
-        // A call that is too large for an empty outbox says nothing about the receiver.
-        self.set_condition(&self.is_full, stays_full || has_refused && pending > 0);
+        // One call that is too large says nothing about the receiver.
+        let is_half_full = outbox.pending_bytes() > self.capacity.load(Ordering::Relaxed) / 2;
+        let was_full = self.is_full.load(Ordering::Relaxed);
+        self.set_condition(&self.is_full, is_half_full && (was_full || has_refused));
     }
 
     /// Changes one of the two conditions that `status` shows.

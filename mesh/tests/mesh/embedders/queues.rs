@@ -49,8 +49,11 @@ async fn a_full_outbox_shows_on_each_board_and_keeps_its_board_from_leaving() {
     let sent = futures::future::join_all((0..20).map(|_| queue.send(&"text"))).await;
     assert!(sent.iter().map(Result::is_ok).eq((0..20).map(|index| index < 10)));
     until_reported(true).await;
+    std::fs::write(meshes[1].data_dir().join("hosted/.queues/stray"), "").unwrap();
     let refusal = meshes[1].leave().await.unwrap_err();
-    assert!(matches!(refusal, MeshError::Refused { code, .. } if code == "outbox-not-empty"));
+    assert!(
+        matches!(refusal, MeshError::Refused { message, .. } if message.contains("the queue `q`"))
+    );
 
     // A receiver that expects another type still gets the bytes.
     let batch = meshes[0].queue::<u32>("q").unwrap().receive().unwrap().next().await.unwrap();
