@@ -8,9 +8,13 @@
 //! The same API is served through the mesh to [clients](crate::agent::remote::clients), apart from the routes that refer to
 //! this computer.
 //!
+//! Containers reach a second socket through their supervisors. It serves only the routes for topics, queues, maps and leaders,
+//! and has connections of its own.
+//!
 //! This module moves requests and bytes. `routes` handles their content, and [`schema`] has the answers. The commands of
 //! the `hedgerow` program are clients of this socket, so they also work beside a program that embeds a board.
 
+mod peer;
 mod problem;
 mod remote;
 mod routes;
@@ -25,26 +29,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
 use hedgerow_sys::tasks::{SpawnTask as _, spawn};
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustix::process::geteuid;
+use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::peer::Peer;
+pub(crate) use self::problem::Problem;
+pub(crate) use self::routes::no_such_method;
 pub use self::short_path::ShortPath;
 use crate::agent::Client as NodeClient;
-use crate::board::home::Home;
+use crate::board::home::{CONTAINERS_SOCKET, Home};
 use crate::federation::Federation;
 use crate::remote::Stream;
 
-/// The maximum number of connections at once. Further ones wait in the kernel.
-const CONNECTIONS_MAX: usize = 64;
+/// The maximum number of open streams of topics, queues, maps and leaders, on all sockets together.
+pub(crate) const MESSAGING_STREAMS_MAX: usize = 128;
+/// The maximum number of their other requests at once.
+pub(crate) const MESSAGING_REQUESTS_MAX: usize = 128;
+/// The connections that those two can take. Each server has this many more, so that its other routes keep theirs.
+const MESSAGING_CONNECTIONS: usize = MESSAGING_STREAMS_MAX + MESSAGING_REQUESTS_MAX;
+/// The maximum number of connections of a socket at once. Further ones wait in the kernel.
+const CONNECTIONS_MAX: usize = 64 + MESSAGING_CONNECTIONS;
 /// The maximum number of connections of all clients at once. Further ones wait in their sessions.
-const CLIENT_CONNECTIONS_MAX: usize = 256;
+const CLIENT_CONNECTIONS_MAX: usize = 256 + MESSAGING_CONNECTIONS;
 /// The longest time from the connection, or from the last answer, to the end of the next request's header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest request line with header, bytes.
@@ -80,21 +96,48 @@ impl Control {
     /// The socket cannot be created.
     #[doc(hidden)]
     pub fn start_with(home: &Home, node: NodeClient, federation: &Federation) -> io::Result<Self> {
+        Self::start_all(home, node, federation, Router::new())
+    }
+
+    /// As [`Control::start_with`], with the routes for topics, queues, maps and leaders. They find a [`Peer`] in each request.
+    pub(crate) fn start_all(
+        home: &Home,
+        node: NodeClient,
+        federation: &Federation,
+        messaging: Router,
+    ) -> io::Result<Self> {
         let socket = home.path().join(SOCKET);
-        let listener = bind(&socket, &home.socket())?;
+        let listener = bind(home, &socket)?;
+        link(&home.socket())?;
+        let of_containers = bind(home, &home.path().join(CONTAINERS_SOCKET))?;
+
         let (stop, stopped) = watch::channel(false);
-        let with_clusters =
-            |router, for_services| routes::clusters::add(router, &node, federation, for_services);
+        let complete = |router, for_services| {
+            routes::clusters::add(router, &node, federation, for_services).merge(messaging.clone())
+        };
         let routers = Routers {
-            for_services: with_clusters(routes::router(node.clone(), stopped.clone(), true), true),
-            for_others: with_clusters(routes::router(node.clone(), stopped.clone(), false), false),
+            for_services: complete(routes::router(node.clone(), stopped.clone(), true), true),
+            for_others: complete(routes::router(node.clone(), stopped.clone(), false), false),
         };
         let for_clients = routes::clients::router(home.clone(), node.clone(), stopped.clone());
-        let for_clients = with_clusters(for_clients, false);
+        let for_clients = complete(for_clients, false);
         let for_clients = routes::clusters::limit_clients(for_clients, &node, federation);
+        let for_containers = messaging.fallback(async || not_for_containers());
+
         let clients = accept_clients(for_clients, node, stopped.clone());
+        let containers = accept(of_containers, stopped.clone(), move |stream, stopped| {
+            serve_container(stream, for_containers.clone(), stopped)
+        });
+        let others = accept(listener, stopped, move |stream, stopped| {
+            let router = routers.of(&stream);
+            async {
+                if let Some(router) = router {
+                    serve(stream, router, Peer::with_all_rights(stopped)).await;
+                }
+            }
+        });
         let task = spawn(async {
-            tokio::join!(clients, accept(listener, routers, stopped));
+            tokio::join!(clients, containers, others);
         });
         Ok(Self { socket, stop, task })
     }
@@ -129,17 +172,24 @@ impl Routers {
         if peer.pid().is_some_and(hedgerow_shim::is_of_a_service) {
             return Some(self.for_services.clone());
         }
-        let is_known = [0, geteuid().as_raw()].contains(&peer.uid());
-        is_known.then(|| self.for_others.clone())
+        is_own_user(peer.uid()).then(|| self.for_others.clone())
     }
 }
 
-fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
+fn is_own_user(uid: u32) -> bool {
+    [0, geteuid().as_raw()].contains(&uid)
+}
+
+fn not_for_containers() -> Problem {
+    let message = "this socket serves only topics, queues, maps and leaders, and has no such path";
+    Problem::new(StatusCode::FORBIDDEN, "not-allowed", message)
+}
+
+fn bind(home: &Home, socket: &Path) -> io::Result<UnixListener> {
     let folder = socket.parent().unwrap_or(socket);
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     // If the agent is root, a service may run as another user. A private data folder keeps all other users out.
-    let home = link.parent().unwrap_or(link);
-    let is_private = fs::metadata(home)?.permissions().mode() & 0o077 == 0;
+    let is_private = fs::metadata(home.path())?.permissions().mode() & 0o077 == 0;
     let (folder_mode, socket_mode) = match geteuid().is_root() && is_private {
         true => (0o711, 0o666),
         false => (0o700, 0o600),
@@ -149,13 +199,16 @@ fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
     // Nobody else can connect before the permissions are set: this folder or the data folder is closed to others.
     let listener = ShortPath::of(socket).and_then(|short| UnixListener::bind(short.path()))?;
     fs::set_permissions(socket, Permissions::from_mode(socket_mode))?;
-    // In release 0.1.0, the socket itself was here.
-    if fs::read_link(link).is_ok_and(|target| target == Path::new(SOCKET)) {
-        return Ok(listener);
-    }
-    remove(link)?;
-    symlink(SOCKET, link)?;
     Ok(listener)
+}
+
+/// Makes `path` a link to the control socket. In release 0.1.0, the socket itself was there.
+fn link(path: &Path) -> io::Result<()> {
+    if fs::read_link(path).is_ok_and(|target| target == Path::new(SOCKET)) {
+        return Ok(());
+    }
+    remove(path)?;
+    symlink(SOCKET, path)
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -165,7 +218,12 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiver<bool>) {
+/// Runs `serve` for each connection.
+async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: UnixListener,
+    stopped: watch::Receiver<bool>,
+    serve: impl Fn(UnixStream, watch::Receiver<bool>) -> F,
+) {
     let mut stop = stopped.clone();
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
@@ -174,8 +232,11 @@ async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiv
             let Ok(permit) = free.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    let Some(router) = routers.of(&stream) else { continue };
-                    connections.spawn_boxed(serve(stream, router, stopped.clone(), permit));
+                    let served = serve(stream, stopped.clone());
+                    connections.spawn_boxed(async move {
+                        served.await;
+                        drop(permit);
+                    });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the control socket accepts no connections; trying again");
@@ -202,7 +263,11 @@ async fn accept_clients(router: Router, node: NodeClient, stopped: watch::Receiv
         while let Ok(permit) = free.clone().acquire_owned().await
             && let Some(stream) = streams.recv().await
         {
-            connections.spawn_boxed(serve(stream, router.clone(), stopped.clone(), permit));
+            let served = serve(stream, router.clone(), Peer::with_all_rights(stopped.clone()));
+            connections.spawn_boxed(async move {
+                served.await;
+                drop(permit);
+            });
             while connections.try_join_next().is_some() {}
         }
     };
@@ -213,22 +278,35 @@ async fn accept_clients(router: Router, node: NodeClient, stopped: watch::Receiv
     }
 }
 
-async fn serve(
-    stream: impl Stream,
-    router: Router,
-    mut stopped: watch::Receiver<bool>,
-    _permit: OwnedSemaphorePermit,
-) {
+/// Serves a connection that a supervisor forwards. A supervisor has the user of its agent.
+async fn serve_container(stream: UnixStream, router: Router, stopped: watch::Receiver<bool>) {
+    if !stream.peer_cred().is_ok_and(|peer| is_own_user(peer.uid())) {
+        return;
+    }
+    let mut stream = BufReader::new(stream);
+    if let Ok(Some(peer)) = timeout(HEADER_TIMEOUT, Peer::of_container(&mut stream, stopped)).await
+    {
+        serve(stream, router, peer).await;
+    }
+}
+
+async fn serve(stream: impl Stream, router: Router, peer: Peer) {
+    let (router, stopped) = (TowerToHyperService::new(router), peer.clone().stopped());
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        router.call(request)
+    });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+        .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = stop_requested(&mut stopped) => {
+        () = stopped => {
             connection.as_mut().graceful_shutdown();
             match timeout(DRAIN_WAIT, connection).await {
                 Ok(ended) => ended,

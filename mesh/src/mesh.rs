@@ -18,6 +18,8 @@ mod events;
 mod founding;
 #[cfg(feature = "net")]
 mod guard;
+#[cfg(feature = "control")]
+mod http;
 mod lead;
 mod limit;
 mod map;
@@ -67,6 +69,9 @@ pub use self::events::Events;
 pub use self::founding::OperatorKey;
 #[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
+#[cfg(feature = "control")]
+#[doc(hidden)]
+pub use self::http::DaemonControl;
 pub use self::lead::{Leader, Leadership};
 pub use self::limit::Limit;
 pub use self::map::{Entry, Map, Transaction};
@@ -474,9 +479,10 @@ impl Mesh {
         let messaging = Messaging::new(client.clone(), node.id(), &home, builder.leader_lease());
         messaging.resume_queues();
         #[cfg(feature = "control")]
-        let control = Control::start(&Home::at(&home), node.client()).inspect_err(|error| {
-            tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");
-        });
+        let control = http::serve(&Home::at(&home), &node, &messaging, &Default::default())
+            .inspect_err(|error| {
+                tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");
+            });
         let alive = Alive {
             node,
             members_task,

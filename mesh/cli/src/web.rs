@@ -1,7 +1,7 @@
 //! The API on TCP and the dashboard. Like every command, it is a client of the control API, so it works on boards and on clients.
 //!
 //! ```text
-//! connections (limits, tls) ─▶ guard (hosts, access) ─▶ views, orders, metrics, assets, openapi
+//! connections (limits, tls) ─▶ guard (hosts, access) ─▶ views, orders, messaging, metrics, assets, openapi
 //!                                                    └▶ stream ◀── feed (one poller for all streams)
 //! ```
 //!
@@ -14,6 +14,7 @@ pub(crate) mod dashboard;
 mod feed;
 mod guard;
 mod hosts;
+mod messaging;
 mod metrics;
 mod openapi;
 mod orders;
@@ -161,6 +162,7 @@ fn router(context: Context, hosts: Hosts, access: Arc<Access>) -> Router {
         .merge(access::routes())
         .merge(views::routes())
         .merge(stream::routes())
+        .merge(messaging::routes())
         .merge(metrics::routes())
         .merge(orders::routes());
     let guard = Arc::new(Guard::new(hosts, access.clone()));

@@ -10,20 +10,20 @@ use crate::agent::AskError;
 
 /// An answer that is an error.
 #[derive(Debug)]
-pub(super) struct Problem {
+pub(crate) struct Problem {
     status: StatusCode,
-    body: schema::Problem,
+    pub(crate) body: schema::Problem,
 }
 
 impl Problem {
     /// A problem with all its fields.
-    pub(super) fn new(status: StatusCode, code: &str, message: impl AsRef<str>) -> Self {
+    pub(crate) fn new(status: StatusCode, code: &str, message: impl AsRef<str>) -> Self {
         let body = schema::Problem { code: code.to_owned(), message: clean(message.as_ref()) };
         Self { status, body }
     }
 
     /// The request itself is wrong.
-    pub(super) fn bad_request(code: &str, message: impl AsRef<str>) -> Self {
+    pub(crate) fn bad_request(code: &str, message: impl AsRef<str>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, code, message)
     }
 

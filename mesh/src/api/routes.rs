@@ -32,6 +32,7 @@
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
 //! | POST | `/v1/publish/{topic}` | publishes the body to every member |
 //!
+//! The module `mesh::http` has the routes for topics, queues, maps and leaders.
 //! [`clusters`] has the routes of a federation, and [`clients`] the differences for clients. Errors are `{"code", "message"}` as `application/problem+json`.
 
 mod alerts;
@@ -370,7 +371,7 @@ async fn no_such_path() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "no-such-path", "there is no such path; see /v1/status")
 }
 
-async fn no_such_method() -> Problem {
+pub(crate) async fn no_such_method() -> Problem {
     Problem::new(
         StatusCode::METHOD_NOT_ALLOWED,
         "no-such-method",

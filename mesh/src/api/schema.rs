@@ -3,6 +3,9 @@
 //! Programs read all of this, so fields may be added but never renamed, and readers ignore fields that they do not know.
 //! Ids are in their text form (base32, lower case).
 
+#[doc(hidden)]
+pub mod messaging;
+
 use std::ops::Deref;
 
 pub use hedgerow_core::interface::io::{

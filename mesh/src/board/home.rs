@@ -42,6 +42,9 @@ const STICKY: u32 = 0o1000;
 /// The name of the link in [`RUN`] to the folder on tmpfs.
 #[cfg(feature = "net")]
 pub(crate) const LIVE: &str = "live";
+/// The socket to which supervisors forward the requests of containers. Services see its folder.
+#[cfg(any(feature = "control", feature = "containers"))]
+pub(crate) const CONTAINERS_SOCKET: &str = "api/containers";
 /// The file with the settings of the board.
 pub(crate) const SETTINGS: &str = "hedgerow.toml";
 /// The files of the node and of the `hedgerow` program.

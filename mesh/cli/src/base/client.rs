@@ -6,6 +6,7 @@
 mod board;
 pub(crate) mod detour;
 mod follow;
+mod messaging;
 mod upload;
 
 use std::io;
@@ -234,6 +235,10 @@ impl Client {
     }
 
     async fn send(&self, head: request::Builder, body: Body) -> Outcome<Response<Incoming>> {
+        unless_refused(self.exchange(head, body).await?).await
+    }
+
+    async fn exchange(&self, head: request::Builder, body: Body) -> Outcome<Response<Incoming>> {
         let stream = self.connect().await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
@@ -246,17 +251,7 @@ impl Client {
             .header("host", "hedgerow")
             .body(body)
             .map_err(|error| Failure::failed(format!("cannot make the request: {error}")))?;
-        let response =
-            sender.send_request(request).await.map_err(|error| connection_lost(&error))?;
-        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response);
-        }
-        let status = response.status();
-        let problem = serde_json::from_slice(&read_all(response).await?).unwrap_or(Problem {
-            code: "bad-answer".to_owned(),
-            message: format!("the agent answered {status} without saying why"),
-        });
-        Err(Failure::new(Exit::of_refusal(&problem.code), problem.code, problem.message))
+        sender.send_request(request).await.map_err(|error| connection_lost(&error))
     }
 
     fn unreachable(&self, error: &io::Error) -> Failure {
@@ -331,6 +326,22 @@ pub(crate) fn segment(text: &str) -> String {
         }
         path
     })
+}
+
+/// Turns an error status into a failure.
+async fn unless_refused(response: Response<Incoming>) -> Outcome<Response<Incoming>> {
+    let status = response.status();
+    if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(response);
+    }
+    Err(refusal(serde_json::from_slice(&read_all(response).await?).unwrap_or(Problem {
+        code: "bad-answer".to_owned(),
+        message: format!("the agent answered {status} without saying why"),
+    })))
+}
+
+fn refusal(problem: Problem) -> Failure {
+    Failure::new(Exit::of_refusal(&problem.code), problem.code, problem.message)
 }
 
 fn full(body: Vec<u8>) -> Body {

@@ -7,8 +7,8 @@ use std::io::IsTerminal as _;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use hedgerow::control::Control;
 use hedgerow::federation::Federation;
+use hedgerow::mesh::DaemonControl;
 use hedgerow::net::{Client, Home, Node, Observed};
 use hedgerow::workload::memory;
 use hedgerow_core::interface::io::Event;
@@ -124,11 +124,12 @@ async fn serve(
     let api = bind_api(context, &home, flags)?;
     let settings = settings::resolve(&home, flags.clone(), ticket)?;
     let (announce, federation) = (settings.announce.clone(), Federation::default());
+    let preset = settings.preset;
     let mut node =
         Node::start_on(hardware, settings, settings::nat(&home)?, Some(launcher::installed()))
             .await?;
     node.client().allow_remote(settings::remote(&home)?).await;
-    let control = Control::start_with(&home, node.client(), &federation).map_err(|error| {
+    let control = DaemonControl::start(&home, &node, preset, &federation).map_err(|error| {
         let fault = || exit::fault("make the socket", &home.socket(), &error);
         folder::refuse_if_unfit(&home).err().unwrap_or_else(fault)
     })?;

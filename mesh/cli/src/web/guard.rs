@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, stream};
+use hedgerow::control::schema::messaging::BODY_BYTES_MAX as MESSAGING_BODY_BYTES_MAX;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -22,12 +23,14 @@ use super::problem::Problem;
 use super::tokens::{Hash, Role};
 use super::{assets, feed};
 
-/// The maximum number of concurrent streams of events and logs. Most connections stay free for other requests.
+/// The maximum number of concurrent streams of events, logs and messages. Most connections stay free for other requests.
 const STREAMS_MAX: usize = 64;
 /// The maximum number of concurrent order requests, including their bodies and their progress streams.
 const ORDERS_MAX: usize = 16;
 /// The maximum number of concurrent read requests to the board. Further requests wait.
 const READS_MAX: usize = 8;
+/// The maximum number of concurrent requests for topics, queues, maps and leaders. They take no slot of orders or reads.
+const MESSAGING_MAX: usize = 64;
 /// The largest body of an order, and of a request without a token, bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const OPEN_BODY_BYTES_MAX: usize = 1024;
@@ -57,11 +60,17 @@ pub(super) struct Guard {
     streams: Arc<Semaphore>,
     orders: Arc<Semaphore>,
     reads: Semaphore,
+    messaging: Semaphore,
 }
 
 /// Whether a route answers without a token.
 pub(super) fn is_open(route: &str) -> bool {
     ["/healthz", "/openapi.json", "/v1/login"].contains(&route) || assets::has(route)
+}
+
+fn is_messaging(route: &str) -> bool {
+    let prefixes = ["/v1/topics/", "/v1/queues/", "/v1/maps/", "/v1/leaders/"];
+    prefixes.iter().any(|prefix| route.starts_with(prefix))
 }
 
 pub(super) async fn check(
@@ -89,6 +98,7 @@ impl Guard {
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             orders: Arc::new(Semaphore::new(ORDERS_MAX)),
             reads: Semaphore::new(READS_MAX),
+            messaging: Semaphore::new(MESSAGING_MAX),
         }
     }
 
@@ -102,13 +112,19 @@ impl Guard {
         let role = self.access.role(&token).ok_or_else(bad_token)?;
         request.extensions().get::<AuthFlag>().inspect(|auth| auth.set());
         request.extensions_mut().insert(role);
-        if [Method::GET, Method::HEAD].contains(request.method()) {
-            return self.ask(request, next, token).await;
-        }
-        if role != Role::Operate {
-            let message = "this token may only read; orders need the role `operate`";
+
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        if !is_read && role != Role::Operate {
+            let message = "this token may only read; changes need the role `operate`";
             return Err(Problem::new(StatusCode::FORBIDDEN, "read-only", message));
         }
+        if request.extensions().get::<MatchedPath>().is_some_and(|it| is_messaging(it.as_str())) {
+            return self.relay(request, next, token).await;
+        }
+        if is_read {
+            return self.ask(request, next, token).await;
+        }
+
         // The slot is taken first: an order that has begun cannot be refused.
         let permit = self.orders.clone().try_acquire_owned();
         let permit =
@@ -120,7 +136,18 @@ impl Guard {
     async fn ask(&self, request: Request, next: Next, token: Hash) -> Result<Response, Problem> {
         let slot = timeout(WAIT, self.reads.acquire()).await;
         let _slot = slot.map_err(|_| busy("busy", READS_MAX, "requests wait for the board"))?;
-        let response = next.run(request).await;
+        self.count_stream(next.run(request).await, token)
+    }
+
+    async fn relay(&self, request: Request, next: Next, token: Hash) -> Result<Response, Problem> {
+        let slot = self.messaging.try_acquire();
+        let _slot = slot.map_err(|_| busy("busy", MESSAGING_MAX, "requests are under way"))?;
+        let request = buffered(request, MESSAGING_BODY_BYTES_MAX).await?;
+        self.count_stream(next.run(request).await, token)
+    }
+
+    /// If the response is a stream, it takes one of the slots of streams.
+    fn count_stream(&self, response: Response, token: Hash) -> Result<Response, Problem> {
         if !is_stream(&response) {
             return Ok(response);
         }

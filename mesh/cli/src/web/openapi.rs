@@ -36,6 +36,11 @@ pub(super) fn finish(routes: ApiRouter<Context>) -> Router<Context> {
         api.title("Hedgerow").version(env!("CARGO_PKG_VERSION")).description(ABOUT)
     });
     let mut api = serde_json::to_value(api).unwrap_or_default();
+    // The router marks a parameter that may contain slashes. OpenAPI has no such mark.
+    if let Some(paths) = api["paths"].as_object_mut() {
+        let plain = |(path, item): (String, Value)| (path.replace("{*", "{"), item);
+        *paths = std::mem::take(paths).into_iter().map(plain).collect();
+    }
     api["components"]["securitySchemes"]["token"] = json!({
         "type": "http", "scheme": "bearer", "description": "`hedgerow token new` makes one.",
     });
@@ -56,13 +61,18 @@ pub(super) fn answers_with<'a>(
     media: &str,
     description: &str,
 ) -> TransformOperation<'a> {
-    let json_schema = schemars::json_schema!({"type": "string"});
-    let schema = Some(SchemaObject { json_schema, example: None, external_docs: None });
     let mut response = Response { description: description.to_owned(), ..Response::default() };
-    response.content.insert(media.to_owned(), MediaType { schema, ..MediaType::default() });
+    response.content.insert(media.to_owned(), text());
     let all = operation.inner_mut().responses.get_or_insert_default();
     all.responses.insert(StatusCode::Code(200), ReferenceOr::Item(response));
     operation
+}
+
+/// Describes a body that is text.
+pub(super) fn text() -> MediaType {
+    let json_schema = schemars::json_schema!({"type": "string"});
+    let schema = Some(SchemaObject { json_schema, example: None, external_docs: None });
+    MediaType { schema, ..MediaType::default() }
 }
 
 fn complete(operation: &mut Value, method: &str, path: &str) {

@@ -187,8 +187,8 @@ fn programs_that_poll_boards_of_two_releases_hear_an_application_and_are_heard()
 fn many_silent_connections_do_not_lock_other_clients_out() {
     let board = Board::founder(HEDGEROW);
     let silent: Vec<UnixStream> =
-        (0..80).map_while(|_| UnixStream::connect(board.home.join("api.sock")).ok()).collect();
-    assert!(silent.len() > 64, "more connections than the API serves at once");
+        (0..340).map_while(|_| UnixStream::connect(board.home.join("api.sock")).ok()).collect();
+    assert!(silent.len() > 320, "more connections than the API serves at once");
     // The API closes silent connections after some seconds and serves the next one.
     let (status, _, _) = http(&board, "GET", "/v1/version", b"");
     assert_eq!(status, 200);

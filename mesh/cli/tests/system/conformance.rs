@@ -68,8 +68,11 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     run.args(["--request-timeout", "60", "--max-redirects", "0"]);
     // A schema cannot say which texts are compose files, or which names exist.
     run.args(["--checks", "all", "--exclude-checks", "positive_data_acceptance"]);
-    // The response of this route is an endless stream.
+    // The responses of these routes are endless streams.
     run.args(["--exclude-path", "/v1/stream"]);
+    for operation in ["subscribe", "queue_receive", "lead"] {
+        run.args(["--exclude-operation-id", operation]);
+    }
     let outcome = finish_within(run, "", RUN_TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.out, outcome.err);
     println!("{}", outcome.out);
@@ -77,7 +80,11 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     let instances = fixture.board.ps();
     let names: Vec<&Value> =
         instances.as_array().unwrap().iter().map(|it| &it["instance"]).collect();
-    assert_eq!(names, ["idle"], "no generated order has made or removed a service");
+    assert_eq!(
+        names,
+        ["hedgerow-maps", "idle"],
+        "no generated order has made or removed a service"
+    );
 }
 
 #[test]

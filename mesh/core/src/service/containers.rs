@@ -6,6 +6,7 @@
 //! not run the containers without it.
 
 mod options;
+mod rights;
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -14,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::options::{Options, Propagation};
+#[doc(hidden)]
+pub use self::rights::{Right, Rights, RightsError};
 use super::networks::NETWORKS_MAX;
 use crate::base::id::NodeId;
 

@@ -69,9 +69,9 @@ fn released_field_names_of_the_program_remain() {
     list.check();
 }
 
-/// The paths that the library's API module names.
+/// The paths that the library's modules for the socket name.
 pub(super) fn socket_paths() -> Vec<String> {
-    let text = source("../src/api");
+    let text = ["../src/api", "../src/mesh/http.rs"].map(source).concat();
     let paths = text.split('"').filter(|it| it.starts_with("/v1/") && !it.ends_with('/'));
     paths.map(str::to_owned).collect()
 }
