@@ -27,6 +27,10 @@ use crate::commands::events::EventsArgs;
 use crate::commands::exec::ExecArgs;
 use crate::commands::federation::FederationCommand;
 use crate::commands::mesh::MeshCommand;
+use crate::commands::messaging::leader::LeaderCommand;
+use crate::commands::messaging::map::MapCommand;
+use crate::commands::messaging::queue::QueueCommand;
+use crate::commands::messaging::topic::TopicCommand;
 use crate::commands::revisions::{DiffArgs, HistoryArgs, PullArgs, RollbackArgs, ShowArgs};
 use crate::commands::service::FileArgs;
 use crate::commands::service::data::DataArgs;
@@ -393,6 +397,18 @@ pub(crate) enum Command {
     /// Make, list and remove the tokens for the API of this computer.
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Publish messages, and subscribe to them.
+    #[command(subcommand)]
+    Topic(TopicCommand),
+    /// Send and receive messages that must not be lost.
+    #[command(subcommand)]
+    Queue(QueueCommand),
+    /// Read, set and watch the values that all boards share.
+    #[command(subcommand)]
+    Map(MapCommand),
+    /// Elect one leader for a name, or show who leads.
+    #[command(subcommand)]
+    Leader(LeaderCommand),
     /// Sign new software and bring it to the boards.
     #[command(subcommand)]
     Update(update::Command),

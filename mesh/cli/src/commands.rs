@@ -16,6 +16,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod mesh;
+pub(crate) mod messaging;
 pub(crate) mod prune;
 pub(crate) mod revisions;
 mod schedule;

@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::base::text;
 
 /// Every command that is not hidden belongs to one group.
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     (
         "Every day",
         &[
@@ -40,6 +40,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Boards", &["nodes", "ping", "drain", "undrain", "power", "leave", "forget", "recover"]),
     ("Several sites", &["clusters", "federation"]),
     ("Dashboard and API", &["dashboard", "token"]),
+    ("Messages and shared values", &["topic", "queue", "map", "leader"]),
     ("Releases", &["update", "delta", "downgrade"]),
     (OTHERS, &["experiment", "bundle", "version"]),
 ];

@@ -49,8 +49,8 @@ use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
     alert, backup, bundle, compose, cp, dashboard, delta, doctor, events, exec, federation, init,
-    join, leave, mesh, prune, revisions, scrub, service, space, states, stats, status, ticket,
-    token, update, version,
+    join, leave, mesh, messaging, prune, revisions, scrub, service, space, states, stats, status,
+    ticket, token, update, version,
 };
 use crate::daemon::{launcher, up};
 use crate::operations::{maintenance, power};
@@ -184,6 +184,10 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::ExperimentClients => block_on(experiment::worker::serve()),
         Command::Ticket(command) => block_on(ticket::run(context, command)),
         Command::Token(command) => token::run(context, command),
+        Command::Topic(command) => block_on(messaging::topic::run(context, command)),
+        Command::Queue(command) => block_on(messaging::queue::run(context, command)),
+        Command::Map(command) => block_on(messaging::map::run(context, command)),
+        Command::Leader(command) => block_on(messaging::leader::run(context, command)),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {
             block_on(kv::serve(&data, (listen, port), commit))
