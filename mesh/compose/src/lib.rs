@@ -13,6 +13,7 @@ mod files;
 mod keys;
 mod limits;
 mod merge;
+mod messaging;
 mod mounts;
 mod networks;
 mod placement;

@@ -13,7 +13,7 @@ use crate::mounts::{Paths, size_of};
 use crate::units::milliseconds;
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
-use crate::{builds, env_file, limits, words};
+use crate::{builds, env_file, limits, messaging, words};
 
 /// The maximum number of ports that are taken from one range of `expose`. A proxy uses the lowest port.
 const EXPOSED_RANGE_MAX: usize = 64;
@@ -85,6 +85,7 @@ pub(crate) fn read(
     options.image_health = times.map(health_times).transpose()?;
     options.dns_search = non_empty("dns_search")?;
     options.dns_options = non_empty("dns_opt")?;
+    options.messaging = messaging::read(service)?;
     container.change_options(|it| *it = options);
     limits::read(service, &mut container, warnings).map(|()| container)
 }

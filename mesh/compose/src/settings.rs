@@ -6,12 +6,13 @@ use std::fmt::Write as _;
 
 use crate::error::{ComposeError, Place};
 use crate::keys::edit_distance;
-use crate::yaml::{Node, Value};
+use crate::messaging;
+use crate::yaml::{Key, Node, Value};
 
 pub(crate) const KEY: &str = "x-hedgerow";
 
 /// The keys of a service file that have a compose equivalent, each with that equivalent.
-const COMPOSE_EQUIVALENTS: [(&str, &str); 15] = [
+const COMPOSE_EQUIVALENTS: [(&str, &str); 16] = [
     ("name", "`name` at the top of the file"),
     ("image", "`image` below a service"),
     ("command", "`command` below a service"),
@@ -26,6 +27,7 @@ const COMPOSE_EQUIVALENTS: [(&str, &str); 15] = [
     ("group", "`user: USER:GROUP` below a service"),
     ("networks", "`networks` below a service"),
     ("uses", "`networks` below a service: a container finds all names in its networks"),
+    (messaging::KEY, "`x-hedgerow` with `messaging` below a service"),
     ("bundle", "`image` below a service"),
 ];
 /// The values below these keys are strings, even if they look like numbers.
@@ -112,10 +114,16 @@ pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
         return Err(key.at.error(format!("`{}` is unknown: write `{KEY}`", key.name)));
     }
     for (_, service) in file.get("services").map_or(Ok(&[][..]), Node::map)? {
-        let keys = service.map().unwrap_or_default().iter();
-        if let Some(key) = keys.map(|(key, _)| key).find(|key| is_similar(&key.name)) {
+        let mut entries = service.map().unwrap_or_default().iter();
+        let is_misplaced = |(key, value): &&(Key, Node)| {
+            let has_only_rights =
+                matches!(value.map(), Ok([(only, _)]) if only.name == messaging::KEY);
+            is_similar(&key.name) && !(key.name == KEY && has_only_rights)
+        };
+        if let Some((key, _)) = entries.find(is_misplaced) {
             return Err(key.at.error(format!(
-                "`{KEY}` applies to all containers of the file: move it to the top, beside `services`"
+                "`{KEY}` applies to all containers of the file: move it to the top, beside `services`. Below a service, it \
+                 has only the key `messaging`"
             )));
         }
     }

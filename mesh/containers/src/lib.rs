@@ -26,6 +26,7 @@ mod failures;
 pub mod fuzz;
 mod init;
 pub mod memory;
+mod messaging;
 mod mounts;
 mod names;
 mod network;
@@ -53,6 +54,8 @@ mod volumes;
 
 #[doc(hidden)]
 pub use description::NAME_LABEL;
+#[doc(hidden)]
+pub use messaging::link_to_agent;
 pub use network::probe::{EgressError, probe_egress};
 pub use root::{LAYERS, LOCAL_LAYERS};
 pub use supervisor::main;

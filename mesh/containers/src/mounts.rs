@@ -28,10 +28,10 @@ use rustix::mount::{
 };
 use rustix::thread::UnshareFlags;
 
-use super::docker_api;
 use super::error::SetupError;
 use super::plan::{FOLDER, Plan, Planned};
 use super::volumes::Volumes;
+use super::{docker_api, messaging};
 
 const STAGING: &str = "mounts";
 const PRIVATE: MountPropagationFlags =
@@ -105,10 +105,14 @@ pub(super) fn prepare(
     let folder = Folder::open(staging_dir(service))?.make_folders(name, 0o700)?;
     let (path, volumes) = (staging_dir(service).join(name), Volumes::of(service)?);
     let (mut all, api) = (Vec::new(), planned.container.options().docker_api);
-    for (number, mount) in planned.mounts().into_iter().enumerate() {
+    let socket = messaging::mount(&planned.container);
+    for (number, mount) in planned.mounts().into_iter().chain(socket.clone()).enumerate() {
         let propagation = plan.propagation(planned, &mount);
         let source = match &mount.source {
             Source::Volume(name) => Some(volumes.pin(name)?),
+            Source::Board(_) if socket.as_ref() == Some(&mount) => {
+                Some(messaging::pin(service, plan, name)?)
+            }
             Source::Board(_) if api.contains(&mount.target) => {
                 Some(docker_api::pin(service, plan, name)?)
             }

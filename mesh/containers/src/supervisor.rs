@@ -23,7 +23,7 @@ use super::reports::{Failure, Reports};
 use super::setup::Setup;
 use super::supervisor_socket::AgentLink;
 use super::volumes::Volumes;
-use super::{docker_api, mounts, names, signs, texts};
+use super::{docker_api, messaging, mounts, names, signs, texts};
 
 /// Startup is complete when no container has started or exited for this time.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -69,6 +69,8 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let (router, interceptor, name_sockets) = Router::build(&plan).map_err(not_started)?;
     let api = docker_api::Sockets::bind(service, &plan)
         .map_err(|error| cannot("listen for the Docker API", error))?;
+    let messaging = messaging::Sockets::bind(service, &plan)
+        .map_err(|error| cannot("listen for messaging", error))?;
     let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
     let with_new_data = Volumes::of(service).map(|it| it.new_ones(&plan)).unwrap_or_default();
     setup.all().map_err(not_started)?;
@@ -80,6 +82,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     names::start(&agent_link, name_sockets).map_err(|error| cannot("serve names", error))?;
     spawn(names::follow_board(group.clone()));
     api.serve(&agent_link);
+    messaging.serve(&group.is_dumping);
     let ports = Ports::open(&agent_link);
     // No client is served until all memory is restored, because the agent tries another state if the restore fails.
     let mut restored = match &memory {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_MESSAGING;
 use hedgerow_updates::{Kind, Status};
 
 use super::board::is_stopped;
@@ -35,6 +36,11 @@ pub(super) async fn for_all_members(
     if !spec.later.placement.constraints.is_empty() && !session.all_can_place().await? {
         let message = "the mesh has boards of an older release, which would ignore the constraints: update them first, or \
                        use `place.labels`";
+        return Err(Error::refused("update-first", message.to_owned()));
+    }
+    if spec.has_messaging() && session.wire().await? < WIRE_MESSAGING {
+        let message =
+            "the mesh has boards of an older release, which lack `messaging`: update them first";
         return Err(Error::refused("update-first", message.to_owned()));
     }
     Ok(spec)

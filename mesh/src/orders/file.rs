@@ -51,6 +51,7 @@ struct File {
     volumes: Vec<String>,
     #[serde(default)]
     keep: Keep,
+    messaging: Option<Spanned<image::Messaging>>,
     state: Option<Spanned<Text<255>>>,
     disk: Option<MountPoint>,
     everywhere: Option<Spanned<bool>>,
@@ -298,6 +299,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     }
 
     let (volumes, keep) = (file.volumes.clone(), file.keep);
+    let rights = file.messaging.take().map(|it| it.into_inner().0).unwrap_or_default();
     let mut placement = keys.placement(Default::default()).map_err(at)?;
     let scaling = scaling::of(&file, &mut placement).map_err(at)?;
     let job = job::of(&file).map_err(at)?;
@@ -308,7 +310,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut spec = specification(file).map_err(|error| at((0..0, error.to_string())))?;
     (spec.later.placement, spec.later.job, spec.later.scaling) = (placement, job, scaling);
     if let Some(image) = image {
-        image::containerize(&mut spec, image.get_ref(), &volumes, keep)
+        image::containerize(&mut spec, image.get_ref(), &volumes, keep, rights)
             .map_err(|error| at((image.span(), error.to_string())))?;
     }
 
@@ -466,6 +468,10 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
         }
         (None, _) if !file.volumes.is_empty() || file.keep != Keep::default() => {
             Some((0..0, "`volumes` and `keep` belong to containers: name an `image`".to_owned()))
+        }
+        (None, _) if let Some(key) = &file.messaging => {
+            let message = "`messaging` belongs to containers: a process may use all names, on the socket `api.sock`";
+            Some((key.span(), message.to_owned()))
         }
         (None, None) if file.disk.is_some() => {
             Some((0..0, "`disk` is for the data of a service: name its `state` folder".to_owned()))

@@ -122,6 +122,14 @@ pub(super) struct Run {
     pub(super) replaces: Option<ServiceSpec>,
 }
 
+impl Run {
+    /// No real run has the epoch 0.
+    #[cfg(feature = "containers")]
+    pub(super) fn is_drill(&self) -> bool {
+        self.epoch == Epoch(0)
+    }
+}
+
 /// Why a service was not started.
 pub(super) enum NotRun {
     /// The state with which it should continue is gone.

@@ -378,6 +378,9 @@ impl ServiceSpec {
             later if self.is_maps_with_log() => {
                 later.extensions.wire_version().max(crate::wire::WIRE_MAP_LOG)
             }
+            later if self.has_messaging() => {
+                later.extensions.wire_version().max(crate::wire::WIRE_MESSAGING)
+            }
             later if !later.extensions.is_empty() => later.extensions.wire_version(),
             later if later.containers.contains("..") && !self.port_ranges().is_empty() => {
                 crate::wire::WIRE_EXTENSIONS
@@ -392,6 +395,17 @@ impl ServiceSpec {
             later if later.placement.is_empty() => crate::wire::WIRE_CONTAINERS,
             _ => crate::wire::WIRE_PLACES,
         }
+    }
+
+    /// Whether a container has a socket for topics, queues, maps and leaders.
+    #[doc(hidden)]
+    pub fn has_messaging(&self) -> bool {
+        // The search spares most specifications the parsing.
+        if !self.later.containers.contains("messaging") {
+            return false;
+        }
+        let containers = self.containers().unwrap_or_default().containers;
+        containers.iter().any(|container| !container.options().messaging.is_empty())
     }
 
     /// The published ports that `publish` does not list, because they are in ranges.

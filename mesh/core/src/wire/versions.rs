@@ -155,6 +155,11 @@ pub(crate) const WIRE_DRILL_RESULTS: u16 = 5;
 
 // ---- Version 6, since release 0.5.0 ----
 
+/// A container may have a socket for topics, queues, maps and leaders.
+/// Below: such a specification is refused.
+#[doc(hidden)]
+pub const WIRE_MESSAGING: u16 = 6;
+
 /// The service of the maps has the write log, and answers lists, watches and transactions.
 /// Below: that service commits whole states, and a board does not hold it once it has the log.
 #[doc(hidden)]

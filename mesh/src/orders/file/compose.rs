@@ -176,6 +176,21 @@ health = { tcp = 80 }"#;
     }
 
     #[test]
+    fn the_rights_of_a_container_mean_the_same_in_both_files_and_need_wire_version_6() {
+        let service = "restart: always, x-hedgerow: {messaging: {send: a, read: ['b:*', c]}}";
+        let toml = "name = 'web'\nimage = 'nginx'\nheavy = true\n\
+                    messaging = { send = ['a'], read = ['b:*', 'c'] }";
+        let spec = applied(service, "heavy: true").unwrap();
+        assert_eq!(spec, super::super::parse(toml).unwrap().spec);
+        assert_eq!(spec.wire_version(), 6);
+
+        let of_process = "name = 'web'\ncommand = ['a']\nmessaging.send = ['a']";
+        assert!(
+            super::super::parse(of_process).unwrap_err().message.contains("belongs to containers")
+        );
+    }
+
+    #[test]
     fn a_mistake_has_its_line_in_the_compose_file() {
         for (service, settings, expected) in [
             ("", "heavy: true\nadress: x", "4: unknown field `adress`, expected one of `keep`, "),
@@ -193,6 +208,10 @@ health = { tcp = 80 }"#;
                 "everywhere: true",
                 "3: a service that runs everywhere has no state",
             ),
+            ("", "messaging: {send: [a]}", "3: `messaging` is not a key of `x-hedgerow`: write"),
+            ("x-hedgerow: {messaging: {sent: a}}", "heavy: true", "1: `sent` is not a right"),
+            ("x-hedgerow: {messaging: {send: a*}}", "heavy: true", "1: `a*` is not a valid name"),
+            ("x-hedgerow: {messaging: {}, heavy: true}", "heavy: true", "1: `x-hedgerow` applies"),
             ("x-hedgerow: {}", "heavy: true", "1: `x-hedgerow` applies to all containers"),
         ] {
             let error = applied(service, settings).unwrap_err();

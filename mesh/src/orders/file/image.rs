@@ -1,10 +1,12 @@
-//! The keys of a service file that describe a container: `image`, `volumes` and `keep`. A key that processes have, too, means
+//! The keys of a service file that describe a container: `image`, `volumes`, `keep` and `messaging`. A key that processes have, too, means
 //! the same for the program in the container.
+
+use std::collections::BTreeMap;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerHealth, ContainerPort, Containers, ContainersError, Image, Mount,
-    Propagation, Source, VOLUMES,
+    Propagation, Rights, RightsError, Source, VOLUMES,
 };
 use hedgerow_core::service::health::Check;
 use hedgerow_core::service::networks::Attachment;
@@ -24,6 +26,21 @@ pub enum Keep {
     Disk,
     /// All its files and its memory: another board continues in the middle of its work. Needs CRIU.
     Memory,
+}
+
+/// The names for each right of a container.
+#[derive(Deserialize, Debug)]
+#[serde(try_from = "BTreeMap<String, Vec<String>>")]
+pub(super) struct Messaging(pub(super) Rights);
+
+impl TryFrom<BTreeMap<String, Vec<String>>> for Messaging {
+    type Error = RightsError;
+
+    fn try_from(table: BTreeMap<String, Vec<String>>) -> Result<Self, RightsError> {
+        let mut rights = Rights::default();
+        table.into_iter().try_for_each(|(right, names)| rights.grant(&right, names))?;
+        Ok(Self(rights))
+    }
 }
 
 /// Why keys or options describe no container.
@@ -100,6 +117,7 @@ pub(super) fn containerize(
     image: &str,
     volumes: &[String],
     keep: Keep,
+    rights: Rights,
 ) -> Result<(), ContainerError> {
     let words: Vec<String> = spec.command.iter().map(ToString::to_string).collect();
     let user = [&*spec.later.user, &*spec.later.group].join(":");
@@ -114,7 +132,10 @@ pub(super) fn containerize(
     volumes.iter().try_for_each(|text| add_mount(&mut container, text))?;
     let networks = std::mem::take(&mut spec.later.access.networks);
     let networks = networks.iter().map(|name| (name.to_string(), Attachment::default()));
-    container.change_options(|options| options.networks = networks.collect());
+    container.change_options(|options| {
+        options.networks = networks.collect();
+        options.messaging = rights;
+    });
     if let Check::Command(words) = spec.later.health.check.clone() {
         let health = std::mem::take(&mut spec.later.health);
         container.health = Some(ContainerHealth {

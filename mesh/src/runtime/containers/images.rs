@@ -33,7 +33,7 @@ use tokio::sync::Semaphore;
 use super::blobs::fetch::{BlobFetcher, Wanted};
 use super::blobs::{self, Found};
 use super::preserve::Volumes;
-use crate::board::home::IMAGES;
+use crate::board::home::{CONTAINERS_SOCKET, IMAGES};
 use crate::board::registries;
 use crate::remote::imports::is_streamed;
 use crate::runtime::backend::{Job, Run};
@@ -254,9 +254,20 @@ impl Images {
         }
         let is_judged = run.is_some_and(|it| it.is_judged);
         plan.save(folder)
+            .and_then(|()| self.allow_messaging(job, run))
             .and_then(|()| judged::request_signs(job, &plan, &images, is_judged))
             .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
+    }
+
+    /// Connects the sockets of the containers to this agent. Not in a drill: its copy would acknowledge real messages,
+    /// and then be thrown away.
+    fn allow_messaging(&self, job: &Job, run: Option<&Run>) -> io::Result<()> {
+        if !job.spec.has_messaging() || run.is_none_or(Run::is_drill) {
+            return Ok(());
+        }
+        let socket = self.home.canonicalize()?.join(CONTAINERS_SOCKET);
+        hedgerow_containers::link_to_agent(&job.folder, &socket)
     }
 
     /// Removes images that none of these containers needs, if that was not done lately.

@@ -122,7 +122,8 @@ fn is_read_only(volumes: &Path, containers: &[Container]) -> bool {
 /// Whether the settings of a container connect it to something outside of its service.
 fn reaches_others(container: &Container) -> bool {
     let shares_network = container.options().networks.keys().any(|name| !name.starts_with(OWN));
-    shares_network || container.host_network || !container.hosts.is_empty()
+    let has_messaging = !container.options().messaging.is_empty();
+    shares_network || has_messaging || container.host_network || !container.hosts.is_empty()
 }
 
 pub(super) enum Outcome {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Container, ContainerHealth, ContainerPort, ContainersError, Source, is_false};
+use super::{Container, ContainerHealth, ContainerPort, ContainersError, Rights, Source, is_false};
 use crate::service::networks::{Attachment, Binding};
 
 /// The entry begins with this. The names of capabilities are in upper case.
@@ -94,6 +94,10 @@ pub struct Options {
     /// It raises no wire version: boards of version 4 accept such a file, and give no container a profile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub apparmor: Option<String>,
+    /// What it may do on its socket for topics, queues, maps and leaders. Empty: it has no such socket.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Rights::is_empty")]
+    pub messaging: Rights,
 }
 
 /// Which later mounts pass between a source and its container. With `R`, that includes the mounts below the source.
