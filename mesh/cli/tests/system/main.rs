@@ -50,6 +50,7 @@ mod jobs;
 mod lan;
 mod low_memory;
 mod maintenance;
+mod messaging;
 mod model;
 mod moves;
 mod nat;
