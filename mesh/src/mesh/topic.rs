@@ -50,9 +50,8 @@ pub trait Readable: Sized {
 
 impl<T: Serialize> Publishable for T {
     fn to_message(&self) -> Result<Vec<u8>, PublishError> {
-        hedgerow_messaging::exact::to_json(self)
-            .map(String::into_bytes)
-            .map_err(|error| PublishError::Encode(error.to_string()))
+        let json = hedgerow_messaging::exact::to_json(self);
+        json.map(String::into_bytes).map_err(|error| PublishError::Encode(error.to_string()))
     }
 }
 
