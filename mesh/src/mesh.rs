@@ -449,11 +449,6 @@ impl Mesh {
         MeshError::Left
     }
 
-    #[cfg(test)]
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
-    }
-
     /// Stops everything at once, as a kill does for a process.
     fn crash(&mut self) {
         self.alive = None;

@@ -179,3 +179,30 @@ impl<T> fmt::Debug for Map<T> {
         write!(f, "Map({})", self.name)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::Meshes;
+    use crate::mesh::{LeasePreset, RefusalCode};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn maps_of_release_0_4_get_the_log_and_keep_their_keys_and_leaders() {
+        let meshes = Meshes::builder(2).leases(LeasePreset::Wan).start().await.unwrap();
+        meshes[0].client.order_legacy_maps().await;
+
+        let map = meshes[1].map::<u8>("m").unwrap().timeout(Duration::from_secs(90));
+        map.put("a", &1).await.unwrap();
+        let (before, leader) = (map.get("a").await.unwrap(), meshes[1].lead("l").await.unwrap());
+
+        // Only the log can hold a key that expires.
+        let expiring = map.clone().expiring(Duration::from_secs(600));
+        while let Err(error) = expiring.put("b", &2).await {
+            assert_eq!(error.refusal_code(), Some(RefusalCode::UpdateFirst), "{error}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(map.get("a").await.unwrap(), before);
+        assert_eq!(meshes[0].leader("l").await.unwrap().unwrap().epoch, leader.epoch());
+    }
+}

@@ -60,6 +60,13 @@ impl Client {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) async fn order_legacy_maps(&self) {
+        while self.order_maps(legacy_spec(), None).await.is_some() {
+            tokio::time::sleep(RETRY_MIN).await;
+        }
+    }
+
     /// Returns the refusal of the mesh.
     async fn order_maps(&self, spec: ServiceSpec, given: Option<Operator>) -> Option<String> {
         let stored = |this: &Self| {
@@ -98,32 +105,4 @@ fn legacy_spec() -> ServiceSpec {
 fn with_log(mut spec: ServiceSpec) -> ServiceSpec {
     (spec.replicate.commit, spec.later.log) = (Commit::Async, Some(Fsync::Standby));
     spec
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Meshes;
-    use crate::mesh::{LeasePreset, RefusalCode};
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn maps_of_release_0_4_get_the_log_and_keep_their_keys_and_leaders() {
-        let meshes = Meshes::builder(2).leases(LeasePreset::Wan).start().await.unwrap();
-        while meshes[0].client().order_maps(legacy_spec(), None).await.is_some() {
-            tokio::time::sleep(RETRY_MIN).await;
-        }
-
-        let map = meshes[1].map::<u8>("m").unwrap().timeout(Duration::from_secs(90));
-        map.put("a", &1).await.unwrap();
-        let (before, leader) = (map.get("a").await.unwrap(), meshes[1].lead("l").await.unwrap());
-
-        // Only the log can hold a key that expires.
-        let expiring = map.clone().expiring(Duration::from_secs(600));
-        while let Err(error) = expiring.put("b", &2).await {
-            assert_eq!(error.refusal_code(), Some(RefusalCode::UpdateFirst), "{error}");
-            tokio::time::sleep(RETRY_MIN).await;
-        }
-        assert_eq!(map.get("a").await.unwrap(), before);
-        assert_eq!(meshes[0].leader("l").await.unwrap().unwrap().epoch, leader.epoch());
-    }
 }

@@ -166,7 +166,7 @@ pub(crate) async fn remove_one(
     if context.orders().remove(&name, force).await? == Stopped::Everywhere {
         return Ok(stops_everywhere("removed", &name));
     }
-    if name == hedgerow_core::service::spec::MAPS_SERVICE {
+    if &*name == hedgerow_core::service::spec::MAPS_SERVICE {
         let sentence = format!(
             "{name} is removed, and its data is set aside. While a board uses maps or leaders, it starts again with empty maps."
         );
