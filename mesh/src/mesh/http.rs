@@ -56,7 +56,7 @@ struct Api {
     messaging: Messaging,
     requests: Semaphore,
     streams: Arc<Semaphore>,
-    lists: Semaphore,
+    lists: Arc<Semaphore>,
     unacknowledged: queues::Unacknowledged,
 }
 
@@ -102,7 +102,7 @@ fn router(messaging: Messaging) -> Router {
         messaging,
         requests: Semaphore::new(MESSAGING_REQUESTS_MAX),
         streams: Arc::new(Semaphore::new(MESSAGING_STREAMS_MAX)),
-        lists: Semaphore::new(maps::LISTS_MAX),
+        lists: Arc::new(Semaphore::new(maps::LISTS_MAX)),
         unacknowledged: queues::Unacknowledged::default(),
     });
 
@@ -115,6 +115,7 @@ fn router(messaging: Messaging) -> Router {
         .route("/v1/maps/{map}", get(maps::list).post(maps::transact))
         .route("/v1/maps/{map}/{*key}", get(maps::get).put(maps::put).delete(maps::remove))
         .route("/v1/leaders/{name}", get(leaders::show).post(leaders::lead))
+        .route("/v1/leaders/{name}/resign/{receipt}", post(leaders::resign))
         .method_not_allowed_fallback(no_such_method)
         .route_layer(middleware::from_fn_with_state(api.clone(), within_limits))
         .with_state(api)

@@ -34,6 +34,8 @@ pub enum Limit {
     TransactionKeys,
     /// A board has 65,536 watches and lists at once.
     Watches,
+    /// Without the largest one, the lists and the watches of prefixes on a board hold 64 MiB: their keys, and unread values.
+    WatchBytes,
 }
 
 pub(super) const META_BYTES_MAX: usize = 4 << 10;
@@ -71,6 +73,9 @@ impl fmt::Display for Limit {
                 "a transaction has at most 128 conditions and changes: split it"
             }
             Self::Watches => "a board has at most 65,536 watches at once: watch a prefix instead",
+            Self::WatchBytes => {
+                "the lists and watches of this board hold too much memory: use a longer prefix, or end others"
+            }
         })
     }
 }

@@ -195,6 +195,22 @@ fn a_large_segment_is_cleaned_in_small_commits() {
 }
 
 #[test]
+fn watches_that_nobody_reads_end_before_they_fill_the_memory() {
+    let mut watches = Watches::default();
+    let ids = [(); 9].map(|()| watches.add(prefix(""), false).unwrap());
+    let small = watches.add(prefix("1"), false).unwrap();
+
+    let entry = Versioned { version: 1, json: Some("1".repeat(60_000)) };
+    let entries = (0..8).map(|it| (prefix(&it.to_string()).key, entry.clone())).collect();
+    let all = [&ids[..], &[small]].concat();
+    let woken = watches.on_update(Update { begun: all.clone(), entries, complete: all });
+
+    // Each has 480 kB. One is free, and 1 MiB takes two more beside the small one.
+    assert_eq!(ids.iter().filter(|id| watches.contains(**id)).count(), 3);
+    assert!(watches.contains(small) && ids.iter().all(|id| woken.contains(id)));
+}
+
+#[test]
 fn equal_watches_share_their_entries() {
     let (mut bench, mut watches) = (Bench::new(), Watches::default());
     bench.put("a", Some("1"));

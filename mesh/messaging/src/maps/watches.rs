@@ -7,7 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::selectors::Selectors;
-use super::{Selector, Update, Versioned, WATCHES_MAX, WatchRequest};
+use super::{ENTRY_BYTES, Selector, Update, Versioned, WATCHES_MAX, WatchRequest, cost};
+
+/// The memory of all lists and watches of a prefix together, without the largest one. That one may hold all maps.
+const PREFIX_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
+/// Their memory is counted again after so many bytes have arrived.
+const RECOUNT_BYTES: usize = PREFIX_BYTES_MAX / 8;
 
 #[derive(Debug, Default)]
 pub struct Watches {
@@ -18,6 +23,7 @@ pub struct Watches {
     added: BTreeSet<u64>,
     /// The watches that only the service still knows.
     removed: Vec<u64>,
+    uncounted_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +72,11 @@ impl Watches {
         }
     }
 
+    /// False after [`Self::remove`], and for a watch that has ended because the watches took too much memory.
+    pub fn contains(&self, id: u64) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -97,9 +108,13 @@ impl Watches {
 
         for (key, entry) in update.entries {
             for id in self.selectors.matching(&key) {
+                self.uncounted_bytes += cost(&key, entry.json.as_deref());
                 if self.by_id.get_mut(&id).is_some_and(|watch| watch.on_entry(&key.1, &entry)) {
                     woken.insert(id);
                 }
+            }
+            if self.uncounted_bytes > RECOUNT_BYTES {
+                woken.extend(self.end_excess());
             }
         }
 
@@ -110,6 +125,25 @@ impl Watches {
             }
         }
         woken
+    }
+
+    /// Ends the watches that exceed [`PREFIX_BYTES_MAX`], and returns them. The small ones and the largest one stay.
+    fn end_excess(&mut self) -> Vec<u64> {
+        self.uncounted_bytes = 0;
+        let of_prefixes = self.by_id.iter().filter(|(_, watch)| watch.is_prefix);
+        let mut sizes = Vec::from_iter(of_prefixes.map(|(id, watch)| (watch.bytes(), *id)));
+        sizes.sort_unstable();
+        sizes.pop();
+
+        let (mut total, mut ended) = (0, Vec::new());
+        for (bytes, id) in sizes {
+            total += bytes;
+            if total > PREFIX_BYTES_MAX {
+                self.remove(id);
+                ended.push(id);
+            }
+        }
+        ended
     }
 
     /// The next key that has changed for the reader of a watch. The watch of a single key may also return it
@@ -138,6 +172,13 @@ impl Watches {
 }
 
 impl Watch {
+    fn bytes(&self) -> usize {
+        let loading = if let Phase::Loading(keys) = &self.phase { Some(keys) } else { None };
+        let entries = self.unread.iter().chain(loading.into_iter().flatten());
+        let entries = entries.map(|(key, it)| key.len() + it.json.as_ref().map_or(0, String::len));
+        entries.chain(self.delivered.keys().map(String::len)).map(|it| it + ENTRY_BYTES).sum()
+    }
+
     fn is_finished(&self) -> bool {
         self.is_list && matches!(self.phase, Phase::Complete)
     }

@@ -43,7 +43,7 @@ fn of_limit(limit: Limit) -> Problem {
         Limit::CallBytes | Limit::KeyBytes | Limit::ValueBytes | Limit::TransactionKeys => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message)
         }
-        Limit::Inbound | Limit::Watches => {
+        Limit::Inbound | Limit::Watches | Limit::WatchBytes => {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", message)
         }
         _ => Problem::new(StatusCode::CONFLICT, "full", message),

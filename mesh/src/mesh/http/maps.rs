@@ -1,15 +1,19 @@
 //! `/v1/maps`. Each write is a transaction, so that it can tell its version.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use futures::StreamExt as _;
+use futures::channel::mpsc;
+use futures::{SinkExt as _, StreamExt as _};
 use hedgerow_core::service::containers::Right;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 use super::events::{Event, StreamSlot};
 use super::{Answer, Api, Shared, json_of};
@@ -17,12 +21,14 @@ use crate::api::schema::messaging::{
     GetQuery, Json, ListQuery, MapEntry, MapTransaction, MapWritten, PutQuery, RemoveQuery,
 };
 use crate::api::{Peer, Problem};
-use crate::mesh::Entry;
+use crate::mesh::{Entry, MeshError};
 
 /// The maximum number of lists that are made at once, because each one is in memory as a whole. Further ones wait.
 pub(super) const LISTS_MAX: usize = 4;
 /// The most bytes in the keys and values of one list.
 const LIST_BYTES_MAX: usize = 32 << 20;
+const LIST_SEND_TIMEOUT: Duration = Duration::from_secs(60);
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The name of a map, and a key.
 type KeyPath = Result<Path<(String, String)>, PathRejection>;
@@ -57,8 +63,9 @@ pub(super) async fn list(
     let map = api.messaging.map::<Json>(&name)?;
 
     if !follow {
-        let _slot = api.lists.acquire().await;
-        return list_answer(map.list(&prefix).await?);
+        let slot = api.lists.clone().acquire_owned().await.ok();
+        let json = list_json(map.list(&prefix).await?)?;
+        return Ok(send_in_chunks(json, slot));
     }
 
     let slot = StreamSlot::take(&api)?;
@@ -70,7 +77,7 @@ pub(super) async fn list(
     Ok(slot.send(peer, events.boxed()))
 }
 
-fn list_answer(entries: Vec<(String, Entry<Json>)>) -> Result<Response, Problem> {
+fn list_json(entries: Vec<(String, Entry<Json>)>) -> Result<Vec<u8>, Problem> {
     let entries = Vec::from_iter(entries.into_iter().map(described));
     let bytes_of = |it: &MapEntry| it.key.len() + it.value.as_ref().map_or(0, |it| it.get().len());
 
@@ -80,7 +87,26 @@ fn list_answer(entries: Vec<(String, Entry<Json>)>) -> Result<Response, Problem>
         );
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message));
     }
-    Ok(axum::Json(entries).into_response())
+    Ok(serde_json::to_vec(&entries).map_err(MeshError::json)?)
+}
+
+/// A caller that does not read its list keeps neither the memory nor the `slot` for longer than [`LIST_SEND_TIMEOUT`].
+fn send_in_chunks(json: Vec<u8>, slot: Option<OwnedSemaphorePermit>) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "application/json".to_owned()),
+        (header::CONTENT_LENGTH, json.len().to_string()),
+    ];
+    let (mut sender, chunks) = mpsc::channel::<Result<Bytes, Infallible>>(1);
+
+    tokio::spawn(timeout(LIST_SEND_TIMEOUT, async move {
+        let _slot = slot;
+        for chunk in json.chunks(CHUNK_BYTES) {
+            if sender.send(Ok(Bytes::copy_from_slice(chunk))).await.is_err() {
+                return;
+            }
+        }
+    }));
+    (headers, Body::from_stream(chunks)).into_response()
 }
 
 pub(super) async fn put(

@@ -23,7 +23,7 @@ impl<T: DeserializeOwned> Map<T> {
     /// All keys that begin with `prefix`, sorted, as they were at one moment during the call. The prefix `""` lists the whole map.
     ///
     /// # Errors
-    /// As [`Map::get`]. Also [`Limit::Watches`](crate::mesh::Limit::Watches), and
+    /// As [`Map::get`]. Also [`Limit::Watches`](crate::mesh::Limit::Watches), [`Limit::WatchBytes`](crate::mesh::Limit::WatchBytes), and
     /// [`RefusalCode::UpdateFirst`](crate::mesh::RefusalCode::UpdateFirst).
     pub async fn list(&self, prefix: &str) -> Result<Vec<(String, Entry<T>)>, MeshError> {
         let mut list =
@@ -77,7 +77,11 @@ impl<T: DeserializeOwned> Map<T> {
                     None if watch.link() == Link::Outdated => {
                         return Some((Err(update_first()), None));
                     }
-                    None => watch.changed().await.ok()?,
+                    None => match watch.changed().await {
+                        Ok(()) => {}
+                        Err(MeshError::Gone) => return None,
+                        Err(error) => return Some((Err(error), None)),
+                    },
                 }
             }
         });

@@ -199,6 +199,7 @@ impl Watch {
 
     /// Waits until there may be something new to read, or the link has changed.
     pub(super) async fn changed(&mut self) -> Result<(), MeshError> {
+        Limit::WatchBytes.check(self.read(|watches, id| watches.contains(id)))?;
         tokio::select! {
             () = self.wake.notified() => Ok(()),
             _ = self.link.changed() => Ok(()),
