@@ -25,6 +25,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Leader {
     epoch: u64,
+    /// The id with which [`Messaging::release`] ends this leadership.
+    pub(super) candidate: u64,
     lease: watch::Receiver<Lease>,
     task: JoinHandle<()>,
 }
@@ -39,10 +41,19 @@ pub struct Leadership {
     pub epoch: u64,
 }
 
+/// What happens to the lease when its [`Leader`] is dropped, or the board stops.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Ending {
+    Release,
+    /// The leader is another process, which may not notice the end before its promised time is over.
+    Expire,
+}
+
 struct Candidate {
     session: Arc<Session>,
     name: String,
     id: u64,
+    ending: Ending,
     lease: watch::Sender<Lease>,
 }
 
@@ -75,7 +86,7 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::InvalidName`], [`Limit::Leaderships`], [`MeshError::NotAdmitted`] or [`MeshError::Gone`].
     pub async fn lead(&self, name: &str) -> Result<Leader, MeshError> {
-        self.messaging.lead(name, self.messaging.leader_lease).await
+        self.messaging.lead(name, Ending::Release).await
     }
 
     /// The leader of a name at one moment during the call, if it has one. A leader that has died counts until its lease ends.
@@ -89,19 +100,25 @@ impl Mesh {
 }
 
 impl Messaging {
-    pub(super) async fn lead(&self, name: &str, lease: Duration) -> Result<Leader, MeshError> {
+    pub(super) async fn lead(&self, name: &str, ending: Ending) -> Result<Leader, MeshError> {
         let name = checked_name(name)?.to_owned();
         // The service counts whole milliseconds.
-        let lease = Duration::from_millis(lease.min(LEASE_MAX).as_millis() as u64);
+        let lease = Duration::from_millis(self.leader_lease.min(LEASE_MAX).as_millis() as u64);
         let (sender, lease) = watch::channel(Lease::new(lease));
-        let candidate =
-            Candidate { session: self.maps.clone(), name, id: random_id(), lease: sender };
+        let id = random_id();
+        let candidate = Candidate { session: self.maps.clone(), name, id, ending, lease: sender };
 
         let (elected, election) = oneshot::channel();
         let task = self.client.spawn(candidate.run(elected, self.is_stopping.subscribe()));
         let outcome = async { election.await.map_err(|_| MeshError::Gone)? };
         let epoch = unless_refused(&self.client, outcome).await?;
-        Ok(Leader { epoch, lease, task })
+        Ok(Leader { epoch, candidate: id, lease, task })
+    }
+
+    /// Lets the next candidate lead, if this one does.
+    pub(super) async fn release(&self, name: &str, candidate: u64) -> Result<(), MeshError> {
+        let request = Request::Release { name: checked_name(name)?.to_owned(), candidate };
+        self.maps.ask(&request, TIMEOUT).await.map(drop)
     }
 
     pub(super) async fn leader(&self, name: &str) -> Result<Option<Leadership>, MeshError> {
@@ -144,7 +161,7 @@ impl Leader {
 }
 
 impl Candidate {
-    /// Acquires the lease and renews it. Releases it when the application drops the [`Leader`], or stops waiting,
+    /// Acquires the lease and renews it. Ends it when the application drops the [`Leader`], or stops waiting,
     /// and when the board stops.
     async fn run(
         self,
@@ -166,8 +183,12 @@ impl Candidate {
             () = lead => return,
             () = self.lease.closed() => {}
         }
+        let has_promised_time = !self.lease.borrow().time_left(now()).is_zero();
         self.lease.send_modify(Lease::end);
         let _ = timeout(SHUTDOWN_GRACE, self.lease.closed()).await;
+        if has_promised_time && self.ending == Ending::Expire {
+            return;
+        }
 
         let release = Request::Release { name: self.name, candidate: self.id };
         let _ = self.session.ask(&release, RELEASE_TIMEOUT).await;

@@ -29,9 +29,9 @@ const QUEUE_EVENTS: &str = "Server-sent events with JSON as data. `batch`: `{rec
     next batch of that board follows the acknowledgement. Without one, the batch comes again.";
 const MAP_EVENTS: &str = "The keys in their order. With `follow`, server-sent events: `put` with one key as data, and \
     `remove` with a key that lacks `value`.";
-const LEADER_EVENTS: &str = "Server-sent events with JSON as data. `leading`: `{epoch, time_left_ms, until_ms}`, from the \
-    election on, about ten times in each lease. `fenced`: `{epoch}`, at the end. `error`: `{code, message}`. Closing the \
-    stream resigns.";
+const LEADER_EVENTS: &str = "Server-sent events with JSON as data. `leading`: `{epoch, receipt, time_left_ms, until_ms}`, from the \
+    election on, about ten times in each lease. `fenced`: `{epoch}`, at the end. `error`: `{code, message}`. After the \
+    end of the stream, the lease expires.";
 
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "it only describes the path")]
@@ -51,7 +51,7 @@ struct Queue {
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "it only describes the path")]
 struct Receipt {
-    /// The field `receipt` of the batch.
+    /// The field `receipt` of the event.
     receipt: String,
 }
 
@@ -166,7 +166,14 @@ fn leaders() -> ApiRouter<Context> {
         let it = about(it, "lead", "Wait for the election, and lead while the stream is open");
         answers_with(it.input::<Path<Leadership>>(), EVENT_STREAM, LEADER_EVENTS)
     });
-    ApiRouter::new().api_route("/v1/leaders/{name}", methods)
+    let resign = post_with(relay, |it| {
+        about(it, "resign", "Let the next candidate lead at once")
+            .input::<(Path<Leadership>, Path<Receipt>)>()
+            .response::<200, Json<Accepted>>()
+    });
+    ApiRouter::new()
+        .api_route("/v1/leaders/{name}", methods)
+        .api_route("/v1/leaders/{name}/resign/{receipt}", resign)
 }
 
 /// Passes on the method, the path, the media type and the body, but not the token.

@@ -200,6 +200,8 @@ pub struct QueueMessage {
 pub struct Leading {
     /// The fencing token.
     pub epoch: u64,
+    /// It lets this leader resign.
+    pub receipt: String,
     /// For how long no other leader can exist, from the moment at which the board made this event.
     pub time_left_ms: u64,
     /// The same end, counted from the arrival of the request. It stays true if the event is read late.

@@ -1,4 +1,5 @@
-//! `/v1/leaders`. A stream is a candidate, and then a leader. Closing it resigns.
+//! `/v1/leaders`. A stream is a candidate, and then a leader. When it ends, the lease is left to expire: the
+//! program may be paused, or behind a proxy, and still trust the time that it was promised.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use hedgerow_sys::clock::now_ns;
 use tokio::time::{sleep, timeout};
 
 use super::events::{Event, StreamSlot};
-use super::{Answer, Shared};
-use crate::api::schema::messaging::{LeaderView, Leading};
+use super::{Answer, Shared, accepted};
+use crate::api::schema::messaging::{Accepted, LeaderView, Leading};
 use crate::api::{Peer, Problem};
 use crate::mesh::Leader;
+use crate::mesh::lead::Ending;
 use crate::mesh::limit::checked_name;
 
 /// A leader gets this many events in the time of one lease.
@@ -54,12 +56,28 @@ pub(super) async fn lead(
 
     let election = async move {
         let lease = api.messaging.leader_lease;
-        match api.messaging.lead(&name, lease).await {
+        match api.messaging.lead(&name, Ending::Expire).await {
             Ok(leader) => term(leader, requested, lease / EVENTS_PER_LEASE),
             Err(error) => stream::iter([Event::error(error)]).boxed(),
         }
     };
     Ok(slot.send(peer, stream::once(election).flatten().boxed()))
+}
+
+pub(super) async fn resign(
+    State(api): Shared,
+    Extension(peer): Extension<Peer>,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Answer<Accepted> {
+    let Path((name, receipt)) = path?;
+    peer.require(Right::Lead, &name)?;
+
+    let candidate = u64::from_str_radix(&receipt, 16).map_err(|_| {
+        let message = "no leader has this receipt: take that of the event `leading`";
+        Problem::new(StatusCode::NOT_FOUND, "not-found", message)
+    })?;
+    api.messaging.release(&name, candidate).await?;
+    Ok(accepted())
 }
 
 /// The events of one leadership: `leading` at once and after each `interval`, and `fenced` at the end.
@@ -79,6 +97,7 @@ fn term(leader: Leader, requested: Time, interval: Duration) -> BoxStream<'stati
         let left = Some(leader.time_left()).filter(|left| !left.is_zero())?;
         let data = Leading {
             epoch: leader.epoch(),
+            receipt: format!("{:x}", leader.candidate),
             time_left_ms: left.as_millis() as u64,
             until_ms: (elapsed + left).as_millis() as u64,
         };

@@ -1,13 +1,19 @@
 //! `hedgerow leader`.
 
+use std::time::Duration;
+
 use hedgerow::control::schema::NodeView;
-use hedgerow::control::schema::messaging::{LeaderView, Leading};
+use hedgerow::control::schema::messaging::{Accepted, LeaderView, Leading};
 use hyper::Request;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{print_json, show};
 use crate::base::client::segment;
 use crate::base::context::{Context, print};
 use crate::base::exit::{Exit, Failure, Outcome};
+
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The commands of `hedgerow leader`.
 #[derive(clap::Subcommand, Debug)]
@@ -50,21 +56,53 @@ async fn show_leader(context: &Context, name: &str) -> Outcome {
 }
 
 async fn hold(context: &Context, name: &str) -> Outcome {
+    let listen =
+        |kind| signal(kind).map_err(|it| Failure::failed(format!("cannot get signals: {it}")));
+    let (mut interrupt, mut terminate) =
+        (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+
+    let mut receipt = None;
+    tokio::select! {
+        outcome = lead(context, name, &mut receipt) => return outcome,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+
+    if let Some(receipt) = receipt {
+        let resign = Request::post(format!("{}/resign/{}", path(name), segment(&receipt)));
+        // Without an answer, the lease expires.
+        let client = context.client();
+        let _ = timeout(RESIGN_TIMEOUT, client.call::<Accepted>(resign, Vec::new())).await;
+    }
+    Ok(())
+}
+
+/// Fails when the leadership is over. The election sets `receipt`.
+async fn lead(context: &Context, name: &str, receipt: &mut Option<String>) -> Outcome {
+    let fenced =
+        || Failure::new(Exit::Failed, "fenced", format!("this board no longer leads {name}"));
+    let requested = Instant::now();
     let mut events = context.client().events(Request::post(path(name))).await?;
-    let mut is_announced = false;
+    let mut promised_until = None;
 
     loop {
-        let event = events.next().await?;
+        // An agent that is paused or cut off cannot send `fenced`.
+        let event = match promised_until {
+            Some(end) => timeout_at(end, events.next()).await.map_err(|_| fenced())??,
+            None => events.next().await?,
+        };
         match &*event.name {
-            "leading" if context.json => print_json(&event.parse::<Leading>()?)?,
-            "leading" if !is_announced => {
-                print(&event.parse::<Leading>()?.epoch.to_string())?;
-                is_announced = true;
+            "leading" => {
+                let leading: Leading = event.parse()?;
+                promised_until = Some(requested + Duration::from_millis(leading.until_ms));
+                let is_first = receipt.replace(leading.receipt.clone()).is_none();
+                if context.json {
+                    print_json(&leading)?;
+                } else if is_first {
+                    print(&leading.epoch.to_string())?;
+                }
             }
-            "fenced" => {
-                let message = format!("this board no longer leads {name}");
-                return Err(Failure::new(Exit::Failed, "fenced", message));
-            }
+            "fenced" => return Err(fenced()),
             _ => {}
         }
     }

@@ -65,7 +65,11 @@ async fn receive(context: &Context, path: &str, count: Option<usize>) -> Outcome
         printed += batch.messages.len();
 
         let ack = Request::post(format!("{path}/ack/{}", segment(&batch.receipt)));
-        client.call::<Accepted>(ack, Vec::new()).await?;
+        match client.call::<Accepted>(ack, Vec::new()).await {
+            // The output was blocked for so long that the batch has come again, with another receipt.
+            Err(failure) if failure.code == "not-found" => printed -= batch.messages.len(),
+            outcome => _ = outcome?,
+        }
     }
     Ok(())
 }

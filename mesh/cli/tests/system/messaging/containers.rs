@@ -45,7 +45,7 @@ volumes: {data: {}}
 const RIGHTS: [&str; 8] =
     ["publish", "subscribe", "send", "receive", "read", "write", "lead", "observe"];
 /// Each route, with the right that it needs.
-const ROUTES: [(&str, &str); 14] = [
+const ROUTES: [(&str, &str); 15] = [
     ("POST /v1/topics/NAME", "publish"),
     ("DELETE /v1/topics/NAME", "publish"),
     ("GET /v1/topics/NAME", "subscribe"),
@@ -59,6 +59,7 @@ const ROUTES: [(&str, &str); 14] = [
     ("PUT /v1/maps/NAME/key", "write"),
     ("DELETE /v1/maps/NAME/key", "write"),
     ("POST /v1/leaders/NAME", "lead"),
+    ("POST /v1/leaders/NAME/resign/0", "lead"),
     ("GET /v1/leaders/NAME", "observe"),
 ];
 
