@@ -3,10 +3,16 @@
 mod client;
 mod containers;
 mod example;
+mod maps;
+
+use std::io::Read as _;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use hedgerow::Mesh;
 use hedgerow_testkit::{Board, TIMEOUT, finish, temp_dir, until, until_some};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -129,6 +135,7 @@ fn a_leader_leads_while_its_stream_is_open() {
     local.until_maps_work();
     assert_eq!(local.send("GET /v1/leaders/pump", "").outcome(), "404 not-found");
 
+    let requested = Instant::now();
     let mut first = remote.send("POST /v1/leaders/pump", "");
     let elected = first.event("leading");
     let mut second = local.send("POST /v1/leaders/pump", "");
@@ -140,12 +147,48 @@ fn a_leader_leads_while_its_stream_is_open() {
     let shown = json!({"board": board.id(), "epoch": elected["epoch"]});
     assert_eq!(board.json(&["leader", "show", "pump"]), shown);
 
+    // The program may not know that its stream has ended.
+    let promised = Duration::from_millis(number(&first.event("leading"), "until_ms"));
     drop(first);
-    assert!(number(&second.event("leading"), "epoch") > number(&elected, "epoch"));
+    let next = second.event("leading");
+    assert!(requested.elapsed() >= promised && number(&next, "epoch") > number(&elected, "epoch"));
+
+    local.send("POST /v1/leaders/pump/resign/0", "").json();
+    assert_eq!(board.json(&["leader", "show", "pump"])["epoch"], next["epoch"]);
+    remote
+        .send(&format!("POST /v1/leaders/pump/resign/{}", next["receipt"].as_str().unwrap()), "")
+        .json();
+    assert_eq!(local.send("GET /v1/leaders/pump", "").outcome(), "404 not-found");
+
+    let mut second = local.send("POST /v1/leaders/pump", "");
+    second.event("leading");
 
     assert_eq!(shut_down(&mut board), Some(0));
     let last = std::iter::from_fn(|| second.next()).last();
     assert_eq!(last.unwrap().0, "fenced");
+}
+
+#[test]
+fn leader_hold_resigns_at_a_signal_and_fails_when_its_agent_is_paused() {
+    let board = Board::founder(HEDGEROW);
+    Api::of(&board.home).until_maps_work();
+    let hold = || {
+        let mut command = board.command(&["leader", "hold", "pump"]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        child
+    };
+
+    let mut first = hold();
+    kill_process(Pid::from_child(&first), Signal::TERM).unwrap();
+    assert!(first.wait().unwrap().success());
+    assert_eq!(Api::of(&board.home).send("GET /v1/leaders/pump", "").outcome(), "404 not-found");
+
+    let mut second = hold();
+    board.signal(Signal::STOP);
+    let status = until_some("the command ends", || second.try_wait().unwrap());
+    board.signal(Signal::CONT);
+    assert_eq!(status.code(), Some(1));
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn status_asks_for_a_copy_of_the_keys_until_one_is_on_another_disk() {
     assert!(!has_notice(&board, "keys-in-one-place"));
 }
 
-fn join_witness(first: &Board) -> Board {
+pub(crate) fn join_witness(first: &Board) -> Board {
     let mut witness = Board::new(HEDGEROW);
     // The built program may be in a folder that only its owner can enter.
     witness.program = witness.home.with_file_name("hedgerow");
@@ -119,7 +119,7 @@ fn join_witness(first: &Board) -> Board {
     witness
 }
 
-fn up(board: &Board, name: &str) -> Command {
+pub(crate) fn up(board: &Board, name: &str) -> Command {
     let mut command = board.up_command(name);
     command.args(["--preset", "sd"]);
     command
