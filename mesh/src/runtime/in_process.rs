@@ -31,7 +31,7 @@ use super::freezer::Pause;
 use super::state::State;
 use super::worker::{Thread, report_address};
 use super::workers::Order;
-use super::write_log;
+use super::{pauses, write_log};
 use crate::runtime::hosts::{self, End, HostError, Hosts, Live, Overrun};
 
 /// How long a service may take to end by itself when it is stopped and its lease holds.
@@ -94,6 +94,10 @@ impl Backend for InProcess {
         let _first = thread.shared.pause.set(live.clone());
         let _first = thread.shared.ports.set(ports.clone());
         thread.launch()();
+        // The maps lose nothing if they start again after a lease has ended, so they can have short leases.
+        if overrun == Overrun::Harmless && server.is_some() {
+            pauses::report_bound(thread, run.kill_bound.as_millis() as u32);
+        }
         let when_ready = report_start(thread, run.epoch, ports, signals_ready);
         let keeper = keep_addresses(thread, job, &live);
         let watch =

@@ -70,8 +70,13 @@ impl Reminder {
 /// Tells the node if the shim with these files and this status can pause its service.
 pub(super) fn report_ability(thread: &Thread, files: &Files, status: &Status) {
     if let Some(kill_bound_ms) = files.pause_bound_ms(&status.containment) {
-        send(thread, Input::CanPause { instance: thread.instance.clone(), kill_bound_ms });
+        report_bound(thread, kill_bound_ms);
     }
+}
+
+/// Tells the node that the end of a lease costs this service little, and that it stops acting within this time.
+pub(super) fn report_bound(thread: &Thread, kill_bound_ms: u32) {
+    send(thread, Input::CanPause { instance: thread.instance.clone(), kill_bound_ms });
 }
 
 fn report(thread: &Thread, is_paused: bool) -> bool {

@@ -48,7 +48,9 @@ pub(super) fn read(disk: &dyn Disk) -> Result<State, LogError> {
 }
 
 /// The name and the content of each file.
-pub(super) fn encode(state: &State) -> serde_json::Result<Vec<(String, Vec<u8>)>> {
+pub(super) type Files = Vec<(String, Vec<u8>)>;
+
+pub(super) fn encode(state: &State) -> serde_json::Result<Files> {
     let mut buckets = BTreeMap::<u8, Vec<(Key, Versioned)>>::new();
     let mut add = |key, entry| buckets.entry(bucket_of(&key)).or_default().push((key, entry));
     for Change { key, version, json, .. } in state.table.changes() {

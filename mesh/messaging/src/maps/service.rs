@@ -186,7 +186,7 @@ impl<C> Service<C> {
     }
 
     /// The version of the state, and its files in the [legacy] format.
-    pub fn legacy_files(&mut self) -> serde_json::Result<(u64, Vec<(String, Vec<u8>)>)> {
+    pub fn legacy_files(&mut self) -> serde_json::Result<(u64, legacy::Files)> {
         self.unwritten = Record::default();
         Ok((self.state.version, legacy::encode(&self.state)?))
     }

@@ -19,6 +19,8 @@ const PARTS: [&str; 5] = ["puts", "disk", "size", "watches", "leader"];
 const ROUNDS: usize = 5;
 const ROUND_MS: u64 = 2000;
 const WATCHES: u64 = 5000;
+/// The lease of the maps gets shorter every 20 s, in three steps.
+const SHORTEST_LEASE_AFTER: Duration = Duration::from_secs(70);
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
 #[tokio::main]
@@ -128,8 +130,8 @@ async fn leader() -> Result<()> {
             let mut boards = Boards::start().await?;
             boards.all[index].ask("lead").await?;
             boards.all[1].tell("lead").await?;
-            // The leases shrink when the boards have measured their delays.
-            sleep(IDLE_TIME).await;
+            let needs_takeover = (event, index) == ("crash", 0);
+            sleep(if needs_takeover { SHORTEST_LEASE_AFTER } else { Duration::from_secs(2) }).await;
 
             let began = Instant::now();
             if event == "crash" {

@@ -7,6 +7,7 @@ use hedgerow_testkit::{
     Board, Hardware, Health, Unflushed, WeakMesh, board_number, form_mesh, until, until_formed,
     until_some,
 };
+use rustix::process::Signal;
 
 use super::client::Api;
 use crate::harness::boards::copy_operator;
@@ -72,6 +73,27 @@ fn two_boards_and_a_witness_keep_maps_and_leaders_through_one_death() {
     let next = Api::of(&survivor.home).send("POST /v1/leaders/pump", "").event("leading");
     assert!(next["epoch"].as_u64().unwrap() > epoch, "{next}");
     until("ps says that one disk has the maps", || survivor.instance(MAPS)["ready"] == false);
+}
+
+#[test]
+fn with_auto_the_maps_get_short_leases_and_continue_after_a_pause() {
+    let boards = form_mesh(HEDGEROW, 2, |board, index| {
+        board.up_with(&format!("pi-{index}"), &["--preset", "auto"]);
+    });
+    let before = put(&boards[0], "before", 1);
+    let (active, standby) = until_protected(&boards);
+
+    // A busy computer may keep the longest lease, but for another reason.
+    until("the lease follows the delays", || {
+        let why = boards[active].text(&["why", MAPS]).prose();
+        why.contains("its leases last") && !why.contains("cannot be paused")
+    });
+
+    boards[active].signal(Signal::STOP);
+    sleep(Duration::from_secs(6));
+    boards[active].signal(Signal::CONT);
+    assert!(put(&boards[standby], "after", 2) > before);
+    assert_eq!(get(&boards[active], "before"), Some(1));
 }
 
 #[test]
