@@ -25,7 +25,11 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Leader {
     epoch: u64,
-    /// The id with which [`Messaging::release`] ends this leadership.
+    /// The id with which `Messaging::release` ends this leadership.
+    #[cfg_attr(
+        not(feature = "control"),
+        expect(dead_code, reason = "only leaders over HTTP resign by id")
+    )]
     pub(super) candidate: u64,
     lease: watch::Receiver<Lease>,
     task: JoinHandle<()>,
@@ -116,6 +120,7 @@ impl Messaging {
     }
 
     /// Lets the next candidate lead, if this one does.
+    #[cfg(feature = "control")]
     pub(super) async fn release(&self, name: &str, candidate: u64) -> Result<(), MeshError> {
         let request = Request::Release { name: checked_name(name)?.to_owned(), candidate };
         self.maps.ask(&request, TIMEOUT).await.map(drop)
