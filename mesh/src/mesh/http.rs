@@ -159,7 +159,9 @@ async fn read_body(body: Body) -> Result<Body, Problem> {
 /// The body of a request as one JSON value, whatever its media type says. `curl --data` names a wrong one.
 fn json_of(body: &[u8]) -> Result<Json, Problem> {
     serde_json::from_slice(body).map_err(|error| {
-        let message = format!("the body is not JSON ({error}); a text needs double quotes");
+        let message = format!(
+            r#"the body is not JSON ({error}); a text needs double quotes, in a shell '"text"'"#
+        );
         Problem::bad_request("not-json", message)
     })
 }

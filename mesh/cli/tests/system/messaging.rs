@@ -119,6 +119,12 @@ fn a_map_has_versions_transactions_lists_watches_and_expiry() {
     assert_eq!(board.text(&["map", "ls", "farm"]).success().out, "shed null\n");
     assert_eq!(api.send("GET /v1/maps/farm?prefix=barn/", "").json(), json!([]));
 
+    for key in ["a b", "c\nd"] {
+        board.json(&["map", "put", "odd", key, "1"]);
+    }
+    assert_eq!(board.text(&["map", "ls", "odd"]).success().out, "\"a b\" 1\n\"c\\nd\" 1\n");
+    assert!(board.text(&["map", "put", "odd", "e", "text"]).err.contains(r#"'"text"'"#));
+
     let version = board.json(&["map", "put", "farm", "barn/b", "1"])["version"].to_string();
     assert_eq!(changes.event("put")["value"], 1);
     assert_eq!(board.text(&["map", "get", "farm", "barn/b"]).success().out, "1\n");

@@ -9,7 +9,8 @@ use crate::mesh::{Limit, MeshError, PublishError};
 
 impl From<MeshError> for Problem {
     fn from(error: MeshError) -> Self {
-        let message = error.to_string();
+        // The callers of this API have the commands, and not the library.
+        let message = error.to_string().replace("Mesh::why", "`hedgerow why`");
         match error {
             MeshError::Refused { code, message } => ReplyError { code, message }.into(),
             MeshError::Limit(limit) => of_limit(limit),

@@ -55,7 +55,7 @@ impl Session {
         let to = Target::Service(SERVICE);
         call(&self.client, to, NAME, request, timeout, true).await.map_err(|error| match error {
             MeshError::NotDelivered(why) => MeshError::NotDelivered(format!(
-                "{why}. The first use of a map needs a board with an operator's key"
+                "{why}. If no map was used before, a board with an operator's key must be up"
             )),
             MeshError::OutcomeUnknown(why) => {
                 MeshError::OutcomeUnknown(format!("{why}; see Mesh::why for `{SERVICE}`"))

@@ -109,7 +109,9 @@ async fn watch(context: &Context, head: request::Builder) -> Outcome {
 }
 
 fn line(entry: &MapEntry) -> String {
-    let key = clean(&entry.key);
+    let is_plain =
+        !entry.key.is_empty() && !entry.key.contains([' ', '"']) && clean(&entry.key) == entry.key;
+    let key = if is_plain { entry.key.clone() } else { format!("{:?}", entry.key) };
     match &entry.value {
         Some(value) => format!("{key} {}", content(Some(value), None)),
         None => format!("{key} removed"),
