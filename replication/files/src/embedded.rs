@@ -1,7 +1,7 @@
 //! A file server without a mount, for a service inside of the agent's process.
 //!
 //! The service calls [`Files`] in place of the kernel, so it needs neither root nor FUSE. To the agent, this is a server like
-//! any other, except that it has no guard: its states are manifests. The service must sync all that it writes.
+//! any other, except that it has no guard: its states are manifests. It syncs only what the service asks for.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -6,8 +6,8 @@
 //! Log-Structured File System", section 3.3.
 //!
 //! A process never appends to the segment of an earlier one, whose end may be torn. The first frame of a segment says where
-//! the segment before it ends, and the file `newest` names the last segment. So only damage at the end of that segment can be
-//! mistaken for a torn write.
+//! the segment before it ends, and the file `newest` names the last segment. The file `synced` says how much of that segment is
+//! durable. So a torn write differs from damage to a commit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +27,10 @@ const SEGMENT_BYTES_MAX: u64 = 2 * BYTES_MAX as u64;
 const SPARE_SEGMENTS: u64 = 4;
 const PREFIX: &str = "log-";
 const NEWEST: &str = "newest";
+/// A frame with the number and the length of a segment. It follows each sync of the log, and needs no sync itself: an older
+/// content is still true, and a torn one is ignored.
+const SYNCED: &str = "synced";
+const SYNCED_BYTES_MAX: u64 = 64;
 /// The file with the version of a hosted state. Release 0.4.0 refuses to start from a version above 0.
 const VERSION: &str = ".version";
 
@@ -45,8 +49,8 @@ pub struct Log {
     segments: BTreeMap<u64, u64>,
     /// Whether this process has begun the newest segment.
     is_open: bool,
-    /// The files that the last frame has replaced. They stay until another frame follows it, because damage in the last frame
-    /// looks like a torn write.
+    /// The files that the last frame has replaced. They stay until another frame follows it, because after a power cut,
+    /// [`SYNCED`] may not cover that frame.
     obsolete: Vec<String>,
     /// The changes of the oldest segment that no commit has looked at yet.
     unmoved: Vec<Change>,
@@ -117,7 +121,11 @@ impl Log {
             frames.into_iter().for_each(|frame| state.apply(frame.record));
             log.segments.insert(number, length);
         }
-        Ok((log, state))
+
+        match read_synced(disk) {
+            Some(synced) if synced > (last, log.segments[&last]) => Err(damaged(synced.0)),
+            _ => Ok((log, state)),
+        }
     }
 
     /// Makes the next record durable, and returns its version. `live_bytes` is the cost of all entries. After an error, open
@@ -154,7 +162,9 @@ impl Log {
             disk.sync_folder()?;
             disk.replace(NEWEST, &number.to_le_bytes())?;
         }
-        self.segments.insert(number, offset + bytes.len() as u64);
+        let length = offset + bytes.len() as u64;
+        disk.write_at(SYNCED, 0, &frames::encode(0, &(number, length)))?;
+        self.segments.insert(number, length);
         self.last_new_bytes = (bytes.len() as u64).saturating_sub(moved_bytes.unwrap_or(0));
 
         for name in self.obsolete.drain(..) {
@@ -248,6 +258,12 @@ fn read_newest(
         return Err(damaged(number));
     }
     Ok(Some((number, frames)))
+}
+
+/// The number of a segment, and a length that it has had after a sync.
+fn read_synced(disk: &dyn Disk) -> Option<(u64, u64)> {
+    let (synced, _) = frames::decode(&disk.read(SYNCED, SYNCED_BYTES_MAX).ok()?, 0)?;
+    Some(synced)
 }
 
 /// The frames before the first damaged one, and their length.

@@ -144,7 +144,7 @@ fn the_log_stays_short_and_keeps_old_keys_and_removals() {
 }
 
 #[test]
-fn each_flipped_bit_is_noticed_or_costs_only_the_last_commit() {
+fn each_flipped_bit_is_noticed_or_costs_nothing() {
     let mut bench = Bench::new();
     (0..30).for_each(|key| drop(bench.put(&key.to_string(), Some("1"))));
 
@@ -153,7 +153,7 @@ fn each_flipped_bit_is_noticed_or_costs_only_the_last_commit() {
             let mut disk = bench.disk.clone();
             disk.files.get_mut(&name).unwrap()[offset] ^= 4;
             match Log::open(&disk, 1000) {
-                Ok((_, state)) => assert!(state.table.count("m") >= 29, "{name} {offset}"),
+                Ok((_, state)) => assert_eq!(state.table.count("m"), 30, "{name} {offset}"),
                 Err(error) => assert!(matches!(error, LogError::Damaged(_))),
             }
         }
@@ -165,9 +165,26 @@ fn each_flipped_bit_is_noticed_or_costs_only_the_last_commit() {
 }
 
 #[test]
-fn a_lost_end_of_several_commits_is_no_torn_write() {
+fn a_newest_segment_that_has_lost_its_end_is_damaged() {
     let mut bench = Bench::new();
     (0..4).for_each(|key| drop(bench.put(&key.to_string(), Some("1"))));
+    let intact = &bench.disk.files["log-1"];
+
+    for length in 0..intact.len() {
+        let zeros = vec![0; intact.len() - length];
+        for rest in [&[], &zeros[..]].into_iter().filter(|rest| **rest != intact[length..]) {
+            let mut disk = bench.disk.clone();
+            disk.files.insert("log-1".into(), [&intact[..length], rest].concat());
+            assert!(matches!(Log::open(&disk, 1000), Err(LogError::Damaged(_))), "{length}");
+        }
+    }
+}
+
+#[test]
+fn after_a_power_cut_a_lost_end_of_several_commits_is_no_torn_write() {
+    let mut bench = Bench::new();
+    (0..4).for_each(|key| drop(bench.put(&key.to_string(), Some("1"))));
+    bench.disk.remove("synced").unwrap();
     let is_damaged = |disk: &MemoryDisk| matches!(Log::open(disk, 1000), Err(LogError::Damaged(_)));
 
     let mut zeroed = bench.disk.clone();
@@ -337,7 +354,7 @@ fn the_files_of_release_0_4_become_a_log_with_their_results_and_leaders() {
         bench.ask(Request::Leader { name: "l".into() }),
         Some(Response::Leader(Some((8, None))))
     );
-    assert!(bench.disk.files.keys().eq([".version", "log-1", "log-2", "newest"]));
+    assert!(bench.disk.files.keys().eq([".version", "log-1", "log-2", "newest", "synced"]));
 }
 
 #[test]

@@ -179,6 +179,15 @@ async fn a_shutdown_fences_its_leader_and_releases_the_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_standby_continues_when_a_file_of_the_maps_is_damaged() {
+    the_standby_continues_after(|log| log[10] ^= 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_standby_continues_when_the_log_of_the_maps_has_lost_its_end() {
+    the_standby_continues_after(|log| log.truncate(log.len() - 1)).await;
+}
+
+async fn the_standby_continues_after(damage: fn(&mut Vec<u8>)) {
     let mut meshes = Meshes::builder(3).leases(LeasePreset::Wan).start().await.unwrap();
     numbers(&meshes, 0).put("a", &1).await.unwrap();
     let active = until_protected(&meshes).await;
@@ -187,7 +196,7 @@ async fn the_standby_continues_when_a_file_of_the_maps_is_damaged() {
     meshes.crash(active);
     let path = meshes[active].data_dir().join("services/hedgerow-maps/state/log-1");
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[10] ^= 1;
+    damage(&mut bytes);
     std::fs::write(path, bytes).unwrap();
     meshes.restart(active).await.unwrap();
 
