@@ -227,6 +227,11 @@ impl Workloads {
         self.workers.clone()
     }
 
+    /// Whether this program can run processes and containers.
+    pub(crate) fn has_shim(&self) -> bool {
+        self.backends.has_shim
+    }
+
     /// Measures what the instances use.
     pub(crate) fn meter(&self) -> Meter {
         Meter::new(

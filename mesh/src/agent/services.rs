@@ -33,6 +33,7 @@ mod store_board;
 #[cfg(feature = "orders")]
 mod successors;
 mod sweep;
+mod sync_gaps;
 pub(crate) mod undo;
 mod uploads;
 mod usage;
@@ -258,6 +259,9 @@ impl Services {
         #[cfg(feature = "orders")]
         spawn(client.clone().forget_former_identities());
 
+        if self.workloads.has_shim() {
+            client.mark_sync_gap();
+        }
         client.host_maps(hosts);
         client.spawn(client.clone().declare_maps(None));
         self.upload_fetcher.start(client.clone());

@@ -1,8 +1,8 @@
 //! Lets one process delay the `sync` and `syncfs` calls of others, with a seccomp filter that reports them.
 
-use std::io;
 use std::mem::offset_of;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::{io, thread};
 
 use libc::{seccomp_data, seccomp_notif, seccomp_notif_resp, sock_filter, sock_fprog};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -22,25 +22,47 @@ pub struct Call {
 #[derive(Debug)]
 pub struct Listener(pub OwnedFd);
 
+/// Why `sync` may return before its listener has answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gap {
+    /// Before Linux 5.19, a signal with a handler ends the wait, and `sync` cannot report that.
+    Interruptible,
+    /// The kernel lacks seccomp, or another program has the one listener that a process can have.
+    NoListener,
+}
+
+impl Gap {
+    /// Finds out what holds for the children of this thread. A filter cannot be removed, so another thread gets it.
+    pub fn probe() -> io::Result<Option<Self>> {
+        let probe = thread::Builder::new().spawn(|| {
+            // This takes the place of root.
+            let _ = rustix::thread::set_no_new_privs(true);
+            Listener::install_strictest().map_or(Some(Self::NoListener), |(_, gap)| gap)
+        })?;
+        probe.join().map_err(|_| io::Error::other("the probe has panicked"))
+    }
+}
+
 impl Listener {
     /// Filters the calling thread and its later children, for good. Needs root.
-    ///
-    /// From Linux 5.19 on, only a fatal signal ends the wait of a call that the listener has received. Before, a signal with a
-    /// handler does, too.
     pub fn install() -> io::Result<Self> {
+        Self::install_strictest().map(|(listener, _)| listener)
+    }
+
+    fn install_strictest() -> io::Result<(Self, Option<Gap>)> {
         // Without `SPEC_ALLOW`, a filter may turn on mitigations that slow the service down.
         let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
         let killable = flags | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
-        let descriptor = match set_filter(&mut filter(), killable) {
+        let (descriptor, gap) = match set_filter(&mut filter(), killable) {
             Err(why) if why.kind() == io::ErrorKind::InvalidInput => {
-                set_filter(&mut filter(), flags)
+                (set_filter(&mut filter(), flags)?, Some(Gap::Interruptible))
             }
-            other => other,
-        }?;
+            other => (other?, None),
+        };
 
         #[expect(unsafe_code, reason = "rustix has no `seccomp`")]
         // SAFETY: with `NEW_LISTENER`, a successful call returns a new descriptor.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(descriptor) }))
+        Ok((Self(unsafe { OwnedFd::from_raw_fd(descriptor) }), gap))
     }
 
     /// Waits for a call. None: all filtered processes have ended.
@@ -168,9 +190,24 @@ mod tests {
     }
 
     #[test]
+    fn the_probe_finds_each_gap_and_leaves_no_filter() {
+        if Gap::probe().unwrap().is_some() {
+            return eprintln!("SKIPPED: this system has a gap itself");
+        }
+
+        let probes = thread::spawn(|| {
+            refuse_new_flag();
+            let on_old_kernel = Gap::probe().unwrap();
+            let _taken = Listener::install().unwrap();
+            [on_old_kernel, Gap::probe().unwrap()]
+        });
+        assert_eq!(probes.join().unwrap(), [Gap::Interruptible, Gap::NoListener].map(Some));
+    }
+
+    #[test]
     fn calls_are_reported_before_linux_5_19() {
         let (sender, installed) = std::sync::mpsc::channel();
-        let caller = std::thread::spawn(move || {
+        let caller = thread::spawn(move || {
             refuse_new_flag();
             sender.send(Listener::install()).unwrap();
             rustix::fs::syncfs(std::fs::File::open("/proc").unwrap())

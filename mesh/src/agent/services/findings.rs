@@ -271,6 +271,7 @@ impl Client {
             ));
         }
         all.extend(fsyncs(view));
+        all.extend(self.sync_gap_of(view));
         all.extend(self.services.compression.progress(name).map(notice("copying")));
         all.extend(failed_drill(view));
         #[cfg(feature = "containers")]
