@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     /// Signals the processes of a board that have this argument or name.
-    fn signal(&self, number: usize, argument: &str, signal: Signal) {
+    pub(crate) fn signal(&self, number: usize, argument: &str, signal: Signal) {
         let is_match = |id: &u32| {
             let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();

@@ -108,6 +108,34 @@ fn one_board_keeps_each_second_until_the_history_is_turned_off() {
 }
 
 #[test]
+fn a_restore_names_the_time_in_which_the_agent_has_kept_no_history() {
+    let Some(mut cluster) = Cluster::with(DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], ALONE)]);
+    until_history_is_open(&cluster);
+    let (_, recorded) = change(&cluster, 1, "echo recorded | tee word > data; sync word data");
+    until_history_is_open(&cluster);
+
+    // An fsync would wait for the agent.
+    cluster.signal(1, "up", rustix::process::Signal::STOP);
+    write(&cluster, 1, "echo missed > word");
+    let missed_at = unix_now();
+    until("two more seconds have begun", || unix_now() > missed_at + 1);
+    let time = jiff::Timestamp::from_second(missed_at as i64 + 2).unwrap().to_string();
+    cluster.cut_power(1);
+    cluster.up(1);
+    until_runs_on(&cluster, 1);
+    assert_eq!(fs::read(live_folder(&cluster, 1).join("word")).unwrap(), b"missed\n");
+    until("the history continues", || {
+        let listed = cluster.boards[0].states("notes");
+        listed["history"].as_array().unwrap().iter().any(|period| period["to"].is_null())
+    });
+
+    let said = cluster.boards[0].text(&["restore", "notes", "--at", &time, "--yes"]).success();
+    assert!(said.err.contains("The history has nothing between"), "{said:?}");
+    assert!(content(&live_folder(&cluster, 1)) == recorded);
+}
+
+#[test]
 fn the_undo_of_a_restore_has_the_last_writes() {
     undo_has_the_last_writes(ALONE, |_| 1);
 }
