@@ -50,10 +50,13 @@ impl<const IS_SIGNED: bool> Nodes for Gossipsub<IS_SIGNED> {
             addresses.push(address);
             let (node, commands) = mpsc::channel(256);
             tokio::spawn(drive(swarm, commands, seen.clone()));
+
+            // If all nodes dial at once, handshakes time out, and nobody repeats them.
+            seen.acquire_many(nodes.len() as u32).await?.forget();
             nodes.push(node);
         }
-        for seen in &seen {
-            seen.acquire_many(count as u32 - 1).await?.forget();
+        for (later_nodes, seen) in seen.iter().rev().enumerate() {
+            seen.acquire_many(later_nodes as u32).await?.forget();
         }
         Ok(Self { nodes, seen: seen[0].clone() })
     }
