@@ -57,6 +57,7 @@ fn a_script_reads_what_another_board_has_published() {
     founder.json(&["topic", "clear", "barn:gate"]);
     founder.json(&["topic", "publish", "barn:frost", "-3.5", "--retain"]);
     assert_eq!(first(&[]), "barn:frost -3.5\n");
+    assert_eq!(near.send("POST /v1/topics/barn:*", "1").outcome(), "400 bad-name");
 }
 
 #[test]

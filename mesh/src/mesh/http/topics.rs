@@ -57,6 +57,10 @@ fn topic_to_publish(api: &Api, peer: &Peer, name: &str) -> Result<Topic<Raw>, Pr
         let message = "the boards use this topic for their alerts: choose another one";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-allowed", message));
     }
+    if name.split(':').any(|part| part == "*") {
+        let message = "only a subscription can have `*` as a part: name one topic".to_owned();
+        return Err(Problem::bad_request("bad-name", message));
+    }
     Ok(api.messaging.topic(name)?)
 }
 

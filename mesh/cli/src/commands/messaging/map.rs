@@ -15,7 +15,13 @@ use crate::base::exit::Outcome;
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum MapCommand {
     /// Print the value of a key. With `-o json`, also its version.
-    Get(Key),
+    Get {
+        #[command(flatten)]
+        key: Key,
+        /// If the mesh does not answer, print the last value that this board knows.
+        #[arg(long)]
+        stale: bool,
+    },
     /// Set a key.
     Put {
         #[command(flatten)]
@@ -27,7 +33,7 @@ pub(crate) enum MapCommand {
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
         /// Remove the key after this time, such as 30s, unless it is set again.
-        #[arg(long, value_name = "TIME")]
+        #[arg(long, value_name = "TIME", value_parser = lifetime)]
         ttl: Option<Millis>,
     },
     /// Remove a key.
@@ -66,10 +72,7 @@ pub(crate) struct Key {
 /// No agent answers, the key is absent, or it has another version.
 pub(crate) async fn run(context: &Context, command: MapCommand) -> Outcome {
     match command {
-        MapCommand::Get(key) => {
-            let entry = context.client().call(Request::get(key.path(&[])), Vec::new()).await?;
-            show(context, &entry, |entry: &MapEntry| content(entry.value.as_ref(), None))
-        }
+        MapCommand::Get { key, stale } => get(context, &key, stale).await,
         MapCommand::Put { key, value, if_version, ttl } => {
             let path = key.path(&[("version", if_version), ("ttl_ms", ttl.map(|it| it.0.into()))]);
             write(context, Request::put(path), read_value(value)?).await
@@ -83,6 +86,22 @@ pub(crate) async fn run(context: &Context, command: MapCommand) -> Outcome {
             if follow { watch(context, head).await } else { list(context, head).await }
         }
     }
+}
+
+fn lifetime(text: &str) -> Result<Millis, String> {
+    match text.parse::<Millis>() {
+        Ok(Millis(0)) => Err("leave `--ttl` out for a key that never expires".to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
+}
+
+async fn get(context: &Context, key: &Key, allows_stale: bool) -> Outcome {
+    let head = Request::get(format!("{}stale={allows_stale}", key.path(&[])));
+    let entry: MapEntry = context.client().call(head, Vec::new()).await?;
+    if entry.stale {
+        context.note("The mesh does not answer, so this is the last value that this board knows.");
+    }
+    show(context, &entry, |entry| content(entry.value.as_ref(), None))
 }
 
 async fn write(context: &Context, head: request::Builder, body: Vec<u8>) -> Outcome {

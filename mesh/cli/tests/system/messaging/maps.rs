@@ -55,7 +55,7 @@ fn two_boards_and_a_witness_keep_maps_and_leaders_through_one_death() {
     let mut boards = form_mesh(HEDGEROW, 2, |board, index| {
         board.up_as(up(board, &format!("pi-{index}")));
     });
-    let _witness = join_witness(&boards[0]);
+    let mut witness = join_witness(&boards[0]);
     put(&boards[0], "before", 1);
     until("any member may die", || {
         boards.iter().all(|it| it.status().unwrap()["survives"] == true)
@@ -73,6 +73,15 @@ fn two_boards_and_a_witness_keep_maps_and_leaders_through_one_death() {
     let next = Api::of(&survivor.home).send("POST /v1/leaders/pump", "").event("leading");
     assert!(next["epoch"].as_u64().unwrap() > epoch, "{next}");
     until("ps says that one disk has the maps", || survivor.instance(MAPS)["ready"] == false);
+
+    let refused = survivor.text(&["map", "put", "farm", "alone", "4", "--ttl", "0s"]);
+    assert!(refused.err.contains("leave `--ttl` out"), "{refused:?}");
+
+    let get_stale = || survivor.text(&["map", "get", "farm", "alone", "--stale"]).success();
+    assert_eq!(get_stale().err, "");
+    witness.kill();
+    until("the value is stale", || get_stale().err.contains("the last value"));
+    assert_eq!(get_stale().out, "3\n");
 }
 
 #[test]
