@@ -7,7 +7,7 @@
 //!
 //! A process never appends to the segment of an earlier one, whose end may be torn. The first frame of a segment says where
 //! the segment before it ends, and the file `newest` names the last segment. The file `synced` says how much of that segment is
-//! durable. So a torn write differs from damage to a commit.
+//! certainly durable. Only a frame behind that can count as a torn write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -103,7 +103,13 @@ impl Log {
             }
         }
 
-        let Some((last, frames)) = newest else { return Ok((log, legacy::read(disk)?)) };
+        let synced = read_synced(disk);
+        let Some((last, frames)) = newest else {
+            return match synced {
+                Some((number, _)) => Err(damaged(number)),
+                None => Ok((log, legacy::read(disk)?)),
+            };
+        };
         let oldest = frames.last().ok_or_else(|| damaged(last))?.oldest;
         drop(frames);
 
@@ -122,7 +128,7 @@ impl Log {
             log.segments.insert(number, length);
         }
 
-        match read_synced(disk) {
+        match synced {
             Some(synced) if synced > (last, log.segments[&last]) => Err(damaged(synced.0)),
             _ => Ok((log, state)),
         }

@@ -178,6 +178,9 @@ fn a_newest_segment_that_has_lost_its_end_is_damaged() {
             assert!(matches!(Log::open(&disk, 1000), Err(LogError::Damaged(_))), "{length}");
         }
     }
+
+    bench.disk.files.retain(|name, _| name == "synced");
+    assert!(matches!(Log::open(&bench.disk, 1000), Err(LogError::Damaged(_))));
 }
 
 #[test]

@@ -37,8 +37,8 @@ impl Client {
             _ => "lacks seccomp, or another program intercepts its system calls",
         };
         let text = format!(
-            "a takeover can lose writes that only `sync` or `syncfs` has followed, because {} {cause}. Call fsync or \
-             `sync FILE` instead",
+            "a takeover can lose writes that it has saved only with `sync` or `syncfs`, because {} {cause}. \
+             Call fsync or `sync FILE` instead",
             view.active
         );
         Some(Remark::notice("sync-unprotected", text))

@@ -26,7 +26,12 @@ pub(super) async fn publish(
     headers: HeaderMap,
     body: Bytes,
 ) -> Answer<Accepted> {
-    let topic = topic_to_publish(&api, &peer, &name?)?;
+    let Path(name) = name?;
+    let topic = topic_to_publish(&api, &peer, &name)?;
+    if name.split(':').any(|part| part == "*") {
+        let message = "only a subscription can have `*` as a part: name one topic".to_owned();
+        return Err(Problem::bad_request("bad-name", message));
+    }
 
     let media_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes());
     if !media_type.is_some_and(|it| it.to_ascii_lowercase().starts_with(RAW_BYTES.as_bytes())) {
@@ -56,10 +61,6 @@ fn topic_to_publish(api: &Api, peer: &Peer, name: &str) -> Result<Topic<Raw>, Pr
     if name == ALERTS_TOPIC {
         let message = "the boards use this topic for their alerts: choose another one";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-allowed", message));
-    }
-    if name.split(':').any(|part| part == "*") {
-        let message = "only a subscription can have `*` as a part: name one topic".to_owned();
-        return Err(Problem::bad_request("bad-name", message));
     }
     Ok(api.messaging.topic(name)?)
 }
