@@ -166,10 +166,15 @@ impl Volume {
 
         // From this chunk on, the head says nothing about the file, so each gap between new chunks must become a hole.
         let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
+        // Neighbouring chunks become one hole, because ZFS commits its whole pool for each search for data.
+        let mut hole = 0..0;
         for chunk in change.chunks(0) {
             let (index, old, id) = chunk?;
             let Some(id) = id else {
-                clear(&*file, index..index + 1)?;
+                if index != hole.end {
+                    clear(&*file, std::mem::replace(&mut hole, index..index))?;
+                }
+                hole.end = index + 1;
                 continue;
             };
             clear(&*file, unknown..index)?;
@@ -187,6 +192,7 @@ impl Volume {
             }
         }
 
+        clear(&*file, hole)?;
         clear(&*file, unknown..node.size.div_ceil(CHUNK))
     }
 }

@@ -24,6 +24,8 @@ pub struct Counts {
     pub read_bytes: u64,
     /// Content that was written.
     pub written_bytes: u64,
+    /// Searches for the next data.
+    pub seeks: u64,
 }
 
 #[derive(Debug, Default)]
@@ -374,7 +376,9 @@ impl File for MemFile {
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        let inode = &self.fs.lock().inodes[self.inode];
+        let mut disk = self.fs.lock();
+        disk.counts.seeks += 1;
+        let inode = &disk.inodes[self.inode];
         let next = inode.sectors.range(offset / SECTOR..).next();
         Ok(next.map(|(index, _)| offset.max(index * SECTOR)).filter(|at| *at < inode.size))
     }

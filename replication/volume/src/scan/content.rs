@@ -131,6 +131,7 @@ impl Scanner<'_> {
     ) -> Result<()> {
         let (mut left, mut buffer) = (indexes.clone(), [0; CHUNK as usize]);
         let mut next = || {
+            let mut zero_chunks = 0_u64;
             while let Some(index) = left.next() {
                 self.options.proceed()?;
                 let bytes = &mut buffer[..(was.size - index * CHUNK).min(CHUNK) as usize];
@@ -147,9 +148,16 @@ impl Scanner<'_> {
                     (self.options.on_chunk)(was.inode, Slot::new(number, index), &id, bytes)?;
                     return Ok(Some((index, id)));
                 }
-                // Only zeros are a reason to ask for holes.
-                let Some(offset) = file.next_data(left.start * CHUNK)? else { break };
-                left.start = left.start.max(offset / CHUNK);
+
+                // Only zeros are a reason to ask for holes. Written zeros ask ever more rarely, because ZFS commits its
+                // whole pool for each question.
+                zero_chunks += 1;
+                if zero_chunks.is_power_of_two() {
+                    let Some(offset) = file.next_data(left.start * CHUNK)? else { break };
+                    if offset / CHUNK > left.start {
+                        (left.start, zero_chunks) = (offset / CHUNK, 0);
+                    }
+                }
             }
             Ok(None)
         };

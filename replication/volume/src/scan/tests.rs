@@ -148,6 +148,17 @@ fn create(fs: &MemFs, path: &str, len: u64) {
 }
 
 #[test]
+fn written_zeros_cause_few_searches_for_holes() {
+    let fs = MemFs::new(0);
+    create(&fs, "zeros", 0);
+    let zeros = vec![0; 256 * CHUNK as usize];
+    fs.edit(&Spot::live("zeros")).unwrap().write_at(0, &zeros).unwrap();
+
+    Index::new().read_bytes(&fs);
+    assert!((1..=9).contains(&fs.counts().seeks), "{:?}", fs.counts());
+}
+
+#[test]
 fn numbers_follow_inodes_and_then_names() {
     let (mut index, fs) = (Index::new(), MemFs::new(0));
     fs.create(&Spot::live("a"), New::Folder).unwrap();

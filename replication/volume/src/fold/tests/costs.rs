@@ -44,6 +44,18 @@ fn new_data_is_written_once_and_names_cost_nothing() {
 }
 
 #[test]
+fn neighbouring_chunks_become_one_hole() {
+    let mut board = Board::new(0, None);
+    board.write("a", &"a".repeat(40));
+    let target = board.with_file(&board.head(), "a", &format!("{0}a{0}b", " ".repeat(19)));
+
+    let before = board.disk.counts().seeks;
+    assert!(board.fold(&target).unwrap());
+    assert!(board.disk.counts().seeks - before <= 4);
+    board.check();
+}
+
+#[test]
 fn only_the_changed_pages_of_a_chunk_are_written() {
     let mut board = Board::new(0, None);
     board.write("db", "ab");
