@@ -11,6 +11,7 @@
 pub(crate) mod device;
 mod disk;
 mod mounts;
+mod pool;
 mod stall;
 
 use std::collections::BTreeMap;

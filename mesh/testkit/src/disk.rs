@@ -38,9 +38,18 @@ impl SmallDisk {
 
     /// A disk with ext4. Unlike on a tmpfs, a board on this disk can vote and store service data. Needs root.
     pub fn ext4(mib: u32) -> Option<Self> {
-        (has_root() && has_programs(&["mkfs.ext4"])).then_some(())?;
+        Self::on_image("mkfs.ext4", "-m 0", mib)
+    }
+
+    /// As [`SmallDisk::ext4`], with XFS, which needs at least 300 MiB.
+    pub fn xfs(mib: u32) -> Option<Self> {
+        Self::on_image("mkfs.xfs", "", mib)
+    }
+
+    fn on_image(mkfs: &str, options: &str, mib: u32) -> Option<Self> {
+        (has_root() && has_programs(&[mkfs])).then_some(())?;
         let script = format!(
-            "mkfs.ext4 -q -m 0 image {mib}M >&2; mount -o loop image disk
+            "truncate -s {mib}M image; {mkfs} -q {options} image >&2; mount -o loop image disk
              echo; read -r _ || umount --lazy disk"
         );
         Self::mount(Command::new("sh").args(["-ec", &script]))

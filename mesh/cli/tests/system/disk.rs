@@ -218,3 +218,18 @@ fn a_service_whose_disk_is_missing_continues_on_the_standby() {
     assert!(active.text(&["ps"]).prose().contains("its disk is not mounted"));
     fs::remove_dir_all(away).unwrap();
 }
+
+#[test]
+fn an_idle_board_notices_that_its_xfs_has_shut_down() {
+    let Some(disk) = SmallDisk::xfs(320) else { return };
+    let founder = Board::founder(HEDGEROW);
+    let mut guest = disk.board(HEDGEROW);
+    guest.init_or_join(Some(&founder));
+    guest.up("guest");
+    until_connected(&founder, &guest);
+
+    let mut shutdown = Command::new("xfs_io");
+    shutdown.args(["-x", "-c", "shutdown"]).arg(&disk.mount);
+    finish(shutdown, "").success();
+    until_reported_sick(&founder);
+}

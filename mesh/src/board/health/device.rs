@@ -31,6 +31,17 @@ impl Device {
         Some(Self { disk, ext4 })
     }
 
+    /// Each device that is hardware, and so no loop device or logical volume.
+    pub(super) fn all_physical(root: &Path) -> Vec<Self> {
+        let all = fs::read_dir(root.join("sys/block")).into_iter().flatten().flatten();
+        let physical = all.map(|entry| entry.path()).filter(|disk| disk.join("device").exists());
+        physical.map(|disk| Self { ext4: disk.clone(), disk }).collect()
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.disk
+    }
+
     /// The fields that the kernel describes in `Documentation/block/stat.rst`.
     pub(crate) fn statistics(&self) -> Vec<u64> {
         text(self.disk.join("stat")).split_whitespace().map_while(|it| it.parse().ok()).collect()

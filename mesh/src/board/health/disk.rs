@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::health::DiskSample;
 use hedgerow_sys::probe::{is_full, probe};
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{StatVfsMountFlags, stat, statvfs};
 
 use super::device::Device;
+use super::pool::Pool;
 use super::stall::{Progress, Requests};
 use super::{SAMPLE_INTERVAL, STALL_MIN, locked, repeat};
 
@@ -30,6 +31,8 @@ pub(crate) struct Disk {
     name: String,
     sampler: Option<Thread>,
     device: OnceLock<Option<Device>>,
+    /// Takes the place of a device that is not known.
+    pool: Mutex<Pool>,
     /// Never locked during a call to the disk.
     state: Mutex<State>,
 }
@@ -88,9 +91,12 @@ impl Disk {
     /// Does not touch the disk. None: nothing is known yet.
     pub(super) fn sample(&self) -> Option<DiskSample> {
         let requests = self.device.get().and_then(|it| it.as_ref()?.requests());
+        let lacks_device = self.device.get().is_some_and(Option::is_none);
+        let is_pool_stuck = lacks_device && locked(&self.pool).is_stuck(Path::new("/"));
         let (mut state, now) = (locked(&self.state), Instant::now());
         let (before, calls) = (state.sampled_at.replace(now).unwrap_or(now), state.calls);
         state.progress.update(now - before, requests, calls);
+        state.progress.update_pool(now - before, is_pool_stuck);
         let failures = || [state.journal_error, state.probe_error].into_iter().flatten();
         let has_trouble = failures().next().is_some() || !state.progress.stalled_for.is_zero();
         let (free_bytes, total_bytes) = state.space.or(has_trouble.then_some((0, 0)))?;
@@ -110,7 +116,9 @@ impl Disk {
     /// Blocks as long as the disk stalls.
     fn inspect(&self) {
         let find = || Device::of(Path::new("/"), &self.folder);
-        let (device, space) = self.call(|| (self.device.get_or_init(find), statvfs(&self.folder)));
+        // XFS has no counters, and still reports its space after a shutdown. But it refuses the status of a file.
+        let space = || stat(&self.folder).and_then(|_| statvfs(&self.folder));
+        let (device, space) = self.call(|| (self.device.get_or_init(find), space()));
         let counters = device.as_ref().map(|it| (it.errors(), it.messages()));
         let mut state = locked(&self.state);
         match space {
@@ -165,7 +173,7 @@ impl State {
         let is_due = both.is_some_and(|(before, now)| before != now)
             || self.probe_error.is_some()
             // If the kernel's count of waiting requests is wrong, the probe completes, and ends the stall.
-            || self.progress.stalled_for >= STALL_MIN
+            || self.progress.stalled_for.max(self.progress.pool_stuck_for) >= STALL_MIN
             || (self.is_suspected && since_probe >= SUSPICION_INTERVAL)
             || (self.has_state && counters.is_none() && since_probe >= BLIND_INTERVAL);
         if is_due {

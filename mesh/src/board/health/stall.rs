@@ -19,12 +19,20 @@ pub(super) struct Requests {
     pub(super) sectors: u64,
 }
 
+impl Requests {
+    pub(super) fn is_stuck_since(&self, before: &Self) -> bool {
+        self.completed == before.completed && self.in_flight.min(before.in_flight) > 0
+    }
+}
+
 /// What follows from the last readings.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) stalled_for: Duration,
     /// The time that the device needed for a request, without the wait in its queue. Zero if it has completed none.
     pub(super) latency: Duration,
+    /// For how long the [pool](super::pool) has seemed stuck.
+    pub(super) pool_stuck_for: Duration,
     waited: Duration,
     before: Requests,
 }
@@ -36,7 +44,7 @@ impl Progress {
         let now =
             device.map_or(own, |it| Requests { in_flight: it.in_flight + own.in_flight, ..it });
         let before = std::mem::replace(&mut self.before, now);
-        let is_stuck = now.completed == before.completed && now.in_flight.min(before.in_flight) > 0;
+        let is_stuck = now.is_stuck_since(&before);
         self.waited = if is_stuck { self.waited + elapsed.min(STEP_MAX) } else { Duration::ZERO };
         let allowed = if device.is_some() { Duration::ZERO } else { BUSY_CALL_MAX };
         self.stalled_for = self.waited.saturating_sub(allowed);
@@ -45,6 +53,13 @@ impl Progress {
         let each_us =
             busy_us.checked_div(now.completed.saturating_sub(before.completed).max(by_size));
         self.latency = Duration::from_micros(each_us.unwrap_or(0));
+    }
+
+    /// Call this after [`Self::update`]. A stuck pool shows that a call of the agent does not wait for a busy disk.
+    pub(super) fn update_pool(&mut self, elapsed: Duration, is_stuck: bool) {
+        let longer = self.pool_stuck_for + elapsed.min(STEP_MAX);
+        self.pool_stuck_for = if is_stuck { longer } else { Duration::ZERO };
+        self.stalled_for = self.stalled_for.max(self.waited.min(self.pool_stuck_for));
     }
 }
 
@@ -62,6 +77,21 @@ mod tests {
             progress.update(Duration::from_secs(1), device, own);
         }
         progress.stalled_for.as_secs()
+    }
+
+    #[test]
+    fn a_stuck_pool_counts_only_while_a_call_waits() {
+        let stalled_seconds = |in_flight, is_stuck| {
+            let (mut progress, second) = (Progress::default(), Duration::from_secs(1));
+            for _ in 0..=10 {
+                progress.update(second, None, Requests { in_flight, ..Requests::default() });
+                progress.update_pool(second, is_stuck);
+            }
+            progress.stalled_for.as_secs()
+        };
+        assert_eq!(stalled_seconds(1, true), 10);
+        assert_eq!(stalled_seconds(1, false), 0, "busy");
+        assert_eq!(stalled_seconds(0, true), 0, "the device belongs to something else");
     }
 
     #[test]
