@@ -27,13 +27,14 @@ use crate::base::{settings, text};
 type Check = fn(&Board) -> Vec<Finding>;
 
 /// All checks, in the order of the output. The name is printed before each result.
-const CHECKS: [(&str, Check); 12] = [
+const CHECKS: [(&str, Check); 13] = [
     ("board", board::agent),
     ("clock", board::clock),
     ("disk", disk::folder),
     ("write-log", disk::write_log),
     ("containment", services::containment),
     ("limits", services::limits),
+    ("memory", services::memory_pressure),
     ("containers", services::containers),
     ("addresses", network::addresses),
     ("ports", network::ports),

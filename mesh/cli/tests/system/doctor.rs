@@ -1,8 +1,9 @@
 //! `doctor` reports what a computer lacks, both before `init` and while the board runs.
 
 use std::net::UdpSocket;
+use std::process::Command;
 
-use hedgerow_testkit::{Board, Outcome, SmallDisk, finish};
+use hedgerow_testkit::{Board, Outcome, SmallDisk, finish, has_root};
 use serde_json::Value;
 
 use crate::harness::program::{HEDGEROW, assert_fits_screen};
@@ -55,4 +56,22 @@ fn a_running_board_is_asked_and_a_full_disk_is_missing() {
         (Some(10), "missing"),
         "{full:?}"
     );
+}
+
+#[test]
+fn a_kernel_that_measures_no_memory_pressure_is_named() {
+    if !has_root() {
+        return;
+    }
+    let board = Board::new(HEDGEROW);
+    let doctor = board.command(&["doctor", "--json"]);
+    let script = r#"[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure; exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", script, "sh"]);
+    command.arg(doctor.get_program()).args(doctor.get_args());
+    command.envs(doctor.get_envs().filter_map(|(name, value)| Some((name, value?))));
+
+    let outcome = finish(command, "");
+    let (result, text) = &results(&outcome, "memory")[0];
+    assert!(result == "weak" && text.contains("psi=1"), "{outcome:?}");
 }

@@ -98,6 +98,17 @@ pub(super) fn limits(board: &Board) -> Vec<Finding> {
     }]
 }
 
+/// Whether the board can notice that it is out of memory.
+pub(super) fn memory_pressure(_: &Board) -> Vec<Finding> {
+    if fs::read("/proc/pressure/memory").is_ok() {
+        return Vec::new();
+    }
+
+    // Raspberry Pi OS turns that measurement off.
+    let text = "this board cannot measure memory pressure, so it keeps its services when it is out of memory";
+    vec![add_to_command_line(Finding::weak(text), "psi=1")]
+}
+
 /// The kernel reads its command line at the next start.
 fn add_to_command_line(found: Finding, word: &str) -> Finding {
     let text = format!("{}: the kernel needs `{word}` on its command line", found.text);
