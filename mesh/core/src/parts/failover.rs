@@ -129,6 +129,7 @@ pub struct Failover {
     watched: without_data::Watched,
     serving_since: rolling::ServingSince,
     repairs: repair::Repairs,
+    failed_boards: master::spreading::FailedBoards,
     scale_histories: provision::ScaleHistories,
     power_clocks: power::PowerClocks,
     jobs: jobs::Jobs,
@@ -221,8 +222,8 @@ pub struct AuthoritySnapshot {
     pub pending: Vec<Row>,
     /// Boards that a member has lost contact with, or that are about to stop: no new instance is placed there.
     pub suspected: BTreeSet<NodeId>,
-    /// Whether any active may still run on a lease of an earlier master. No instance is taken from its active
-    /// then (rule `heir-inherits-promises`).
+    /// Whether any active may still run on a lease of an earlier master, or may be about to reconnect. No instance is
+    /// taken from its active then (rules `heir-inherits-promises`, `actives-reconnect-first`).
     pub inherits: bool,
 }
 
@@ -285,6 +286,7 @@ impl Failover {
             watched: without_data::Watched::default(),
             serving_since: BTreeMap::new(),
             repairs: repair::Repairs::default(),
+            failed_boards: master::spreading::FailedBoards::default(),
             scale_histories: BTreeMap::new(),
             power_clocks: power::PowerClocks::default(),
             jobs: jobs::Jobs::default(),

@@ -1,6 +1,7 @@
 //! Which instances would be better on another board. Pure functions.
 //!
-//! A move closes connections. So the master makes only the moves that repair a broken rule, and an operator orders the others.
+//! A move closes connections. So the master makes only the moves that repair a broken rule, or that undo a pile-up after
+//! takeovers. An operator orders the others.
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use super::placement::{Placer, Rank, Spare};
 use crate::base::id::NodeId;
 use crate::service::order::Instance;
 use crate::service::spec::ServiceSpec;
+use crate::state::specs::Specs;
 use crate::state::table::Row;
 
 /// The most moves of one plan.
@@ -82,9 +84,7 @@ pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<M
 /// The moves that are worth making, in their order. No instance moves twice. In a large mesh, only the fullest boards are considered.
 pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> {
     let specs = placer.specs;
-    let near = |row: &Row| {
-        specs.get(&row.spec).map(|spec| &*spec.later.placement.near).filter(|it| !it.is_empty())
-    };
+    let near = |row: &Row| near(specs, row);
     let mut rows: Vec<Row> = placer.rows().map(|(row, _)| row.clone()).collect();
     let followed: BTreeSet<&str> = rows.iter().filter_map(near).collect();
     let used = |row: &Row| core::cmp::Reverse(placer.loads().own(&row.active).memory_mib);
@@ -104,6 +104,67 @@ pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> 
         }
     }
     moves
+}
+
+/// The first move that takes an instance from a board on which takeovers have piled up (rule `spread-after-takeovers`).
+pub(crate) fn spread(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<Move> {
+    let followed: BTreeSet<&str> =
+        placer.rows().filter_map(|(row, _)| near(placer.specs, row)).collect();
+    let count = |placer: &Placer<'_>, node: &NodeId| placer.loads().own(node).instances;
+
+    // A planned move clears that mark. So each takeover causes at most one move, and the choice of an operator stays.
+    let rows = placer.rows().map(|(row, _)| row).filter(|row| row.is_taken_over());
+    let rows =
+        rows.filter(|row| count(&placer, &row.active) > 1 && !followed.contains(&*row.service));
+    let mut rows: Vec<Row> = rows.cloned().collect();
+    rows.sort_by_cached_key(|row| core::cmp::Reverse(count(&placer, &row.active)));
+    rows.truncate(rows_max(&placer));
+
+    let moves: Vec<(Move, bool)> = rows
+        .iter()
+        .filter_map(|row| {
+            let found = better_board(&mut placer, row, excluded)?;
+            let is_worth = count(&placer, &found.from) > count(&placer, &found.to) + 1;
+            let needs_copy = row.standby != Some(found.to);
+            is_worth.then_some((found, needs_copy))
+        })
+        .collect();
+    moves.into_iter().min_by_key(|(_, needs_copy)| *needs_copy).map(|(found, _)| found)
+}
+
+/// The first row whose standby would take over two instances more from its active than a better standby, and that board.
+pub(crate) fn spread_standby(
+    mut placer: Placer<'_>,
+    excluded: Excluded<'_>,
+) -> Option<(Row, NodeId)> {
+    let inherited = |placer: &Placer<'_>, row: &Row, standby: &NodeId| {
+        let loads = placer.loads();
+        loads.after_death(standby, &row.active).instances - loads.own(standby).instances
+    };
+    let is_crowded = |row: &&Row| row.standby.is_some_and(|it| inherited(&placer, row, &it) > 1);
+    let rows = placer.rows().map(|(row, _)| row).filter(|row| row.ready).filter(is_crowded);
+    let rows: Vec<Row> = rows.take(rows_max(&placer)).cloned().collect();
+
+    rows.into_iter().find_map(|row| {
+        let spec = placer.specs.get(&row.spec).filter(|it| it.later.placement.wants_standby())?;
+        let present = row.standby?;
+        let mut without = excluded(&row)?;
+        without.remove(&present);
+
+        // The present standby competes with the others. So no other rule takes this choice back.
+        let open = Row { standby: None, ..row.clone() };
+        let better = placer.without(&row.instance(), |placer| {
+            let best = placer.standby((&open, spec), &without).ok()?;
+            let is_worth = inherited(placer, &row, &best) < inherited(placer, &row, &present);
+            (is_worth && placer.can_stand_by((&row, spec), &best)).then_some(best)
+        })?;
+        Some((row, better))
+    })
+}
+
+/// The service that this one should be near.
+fn near<'a>(specs: &'a Specs, row: &Row) -> Option<&'a str> {
+    specs.get(&row.spec).map(|spec| &*spec.later.placement.near).filter(|it| !it.is_empty())
 }
 
 fn rows_max(placer: &Placer<'_>) -> usize {

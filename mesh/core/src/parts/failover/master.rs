@@ -23,6 +23,7 @@ mod revoked_jobs;
 pub(super) mod rolling;
 pub(super) mod run_decisions;
 pub(super) mod search;
+pub(super) mod spreading;
 pub(super) mod standby_choice;
 pub(super) mod undone_epochs;
 pub(super) mod without_data;

@@ -43,6 +43,12 @@ impl Returns {
     }
 }
 
+/// Whether the master may move services to this board without an order, and without a broken rule.
+pub(super) fn takes_services_back(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    let mut labels = ctx.members.get(node).into_iter().flat_map(|it| &it.record.labels);
+    labels.all(|(key, value)| (&**key, &**value) != NO_RETURN)
+}
+
 impl Failover {
     /// As active: names the board to which an instance should return.
     pub(super) fn request_return(
@@ -56,11 +62,8 @@ impl Failover {
             true => (it.moves.home.or(Some(me)), it.row.standby),
             false => (it.moves.home.filter(|home| ctx.members.is_up(home)), snapshot.master),
         };
-        let wants_it = |home: &NodeId| {
-            let mut labels = ctx.members.get(home).into_iter().flat_map(|it| &it.record.labels);
-            labels.all(|(key, value)| (&**key, &**value) != NO_RETURN)
-        };
-        let Some((to, receiver)) = home.filter(wants_it).zip(receiver) else { return };
+        let home = home.filter(|home| takes_services_back(ctx, home));
+        let Some((to, receiver)) = home.zip(receiver) else { return };
         let shift = Shift { instance: instance.clone(), epoch: it.row.epoch, to };
         if receiver == me {
             self.returns.record(ctx, me, &shift);

@@ -79,7 +79,11 @@ impl Failover {
         match claim {
             // A lease of an earlier master may still run (rule `heir-inherits-promises`). The board repeats its claim.
             Claimed::Take { .. } | Claimed::Recover(_) if snapshot.inherits => None,
-            Claimed::Take { from: base } => self.judge_take(ctx, snapshot, row, from, base, next),
+            Claimed::Take { from: base } => {
+                let taken = self.judge_take(ctx, snapshot, row, from, base, next)?;
+                self.failed_boards.record(row.active, ctx.now);
+                Some(taken)
+            }
             Claimed::Recover(base) => self.judge_recovery(from, next, base),
             Claimed::Stopped => {
                 let has_ended = from == row.active || self.is_unbound(ctx, snapshot, row, from);

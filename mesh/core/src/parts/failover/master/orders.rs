@@ -15,7 +15,7 @@ pub(in crate::parts::failover) use self::queue::{
 use super::claim_decisions::NO_REQUEST;
 use super::forget::{all_can_forget, may_forget};
 use super::order_decisions::{
-    decide_drain, decide_job_run, decide_route, decide_rows, executor_of, is_forwarded,
+    decide_drain, decide_job_run, decide_route, decide_rows, executor_of, is_forwarded, service_of,
 };
 use super::provision::decide_policy;
 use super::run_decisions::{Basis, Searched, decide_run, decide_scale, decide_start};
@@ -413,6 +413,19 @@ impl Failover {
         order: &Order,
         signed: &SignedOrder,
     ) {
+        let moved = match &order.action {
+            Action::Move(_) | Action::MoveTo { .. } | Action::Run(_) => service_of(&order.action),
+            _ => None,
+        };
+        let moved = moved.and_then(|name| ctx.table()?.find(name)).map(|row| row.instance());
+        let is_moved = |row: &Row| Some(row.instance()) == moved;
+        if self.abort_spreading(ctx, snapshot, is_moved) {
+            let stage = Stage::Waiting(Box::new(signed.clone()));
+            let id = self.order_queue.open(ctx, requester, stage);
+            self.order_queue.open.entry(id).and_modify(|it| it.not_before = ctx.now + ORDER_RETRY);
+            return;
+        }
+
         let forwarded = match executor_of(ctx, &order.action) {
             Ok(forwarded) => forwarded,
             Err(refusal) => return send_answer(ctx, requester, Err(refusal)),

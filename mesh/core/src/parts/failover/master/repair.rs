@@ -19,7 +19,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover, SkipReason};
 use crate::policy::protection::Gap;
 use crate::policy::rebalance::{self, Move};
-use crate::service::order::Pace;
+use crate::service::order::{Instance, Pace};
 use crate::state::table::Row;
 use crate::wire::WIRE_PLACES;
 use crate::wire::failover::Shift;
@@ -28,7 +28,7 @@ use crate::words::service::unreadable;
 /// The interval between scans for a violated rule.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// A board must be up for this long before a repair moves anything to it: a board that has just come back may go again.
-const STEADY_AFTER: Duration = Duration::from_secs(45);
+pub(super) const STEADY_AFTER: Duration = Duration::from_secs(45);
 /// How long the master waits for the copy of a state.
 const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the master asks the active to hand over.
@@ -38,10 +38,18 @@ const HANDOVER_MAX: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub(in crate::parts::failover) struct Repairs {
     in_progress: Option<Repair>,
-    poll_at: Time,
+    /// The last board that spreading has chosen for an instance.
+    pub(super) spreads_to: Option<(Instance, NodeId)>,
+    pub(super) poll_at: Time,
 }
 
 impl Repairs {
+    /// Ends the move in progress if it only spreads, and begins no other one for a while.
+    pub(super) fn pause_spreading(&mut self, now: Time) {
+        self.in_progress.take_if(|it| it.is_spreading);
+        self.poll_at = now + STEADY_AFTER;
+    }
+
     /// Whether an instance of that service is being moved.
     pub(in crate::parts::failover) fn moves(&self, service: &str) -> bool {
         self.in_progress.as_ref().is_some_and(|it| *it.shift.instance.service == *service)
@@ -51,8 +59,17 @@ impl Repairs {
 #[derive(Debug)]
 struct Repair {
     shift: Shift,
+    is_spreading: bool,
     was_named: bool,
     until: Time,
+}
+
+impl Repair {
+    fn new(ctx: &CallContext<'_>, instance: Instance, to: NodeId) -> Option<Self> {
+        let epoch = ctx.directory.newest()?.table.row(&instance)?.epoch;
+        let (shift, until) = (Shift { instance, epoch, to }, ctx.now + FIRST_COPY_TIMEOUT);
+        Some(Self { shift, is_spreading: false, was_named: false, until })
+    }
 }
 
 impl Failover {
@@ -124,12 +141,22 @@ impl Failover {
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
     ) {
+        let is_leaving = |row: &Row| {
+            let is_drained = ctx.table().is_some_and(|it| it.is_draining_or_leaving(&row.active));
+            is_drained || snapshot.suspected.contains(&row.active)
+        };
+        self.abort_spreading(ctx, snapshot, is_leaving);
+
         let is_busy = !snapshot.changing.is_empty() || self.order_queue.moves_something();
         if self.repairs.in_progress.is_none() && ctx.now >= self.repairs.poll_at && !is_busy {
             self.repairs.poll_at = ctx.now + SCAN_INTERVAL;
             self.repairs.in_progress = self.find_repair(ctx, snapshot);
-            if self.repairs.in_progress.is_none() {
-                self.repair_standby(ctx, snapshot, |node| is_steady(ctx, node));
+            if self.repairs.in_progress.is_none()
+                && !self.repair_standby(ctx, snapshot, |node| is_steady(ctx, node))
+            {
+                let found = self.spread(ctx, snapshot);
+                let repair = found.and_then(|it| Repair::new(ctx, it.instance, it.to));
+                self.repairs.in_progress = repair.map(|it| Repair { is_spreading: true, ..it });
             }
         }
         let Some(mut repair) = self.repairs.in_progress.take() else { return };
@@ -146,10 +173,11 @@ impl Failover {
         }
         if is_ready == Ok(true) {
             // The copy may have taken long, and the rule may hold again.
-            if self
-                .find_repair(ctx, snapshot)
-                .is_none_or(|it| it.shift.instance != repair.shift.instance)
-            {
+            let wanted = match repair.is_spreading {
+                true => self.find_pile_up(ctx, snapshot).map(|it| it.instance),
+                false => self.find_repair(ctx, snapshot).map(|it| it.shift.instance),
+            };
+            if wanted.as_ref() != Some(&repair.shift.instance) {
                 return;
             }
             repair.until = repair.until.min(ctx.now + HANDOVER_MAX);
@@ -189,12 +217,7 @@ impl Failover {
         let (instance, to) = rebalance::repair(placer, &excluded)
             .map(|it| (it.instance, it.to))
             .or_else(returning)?;
-        let epoch = ctx.directory.newest()?.table.row(&instance)?.epoch;
-        Some(Repair {
-            shift: Shift { instance, epoch, to },
-            was_named: false,
-            until: ctx.now + FIRST_COPY_TIMEOUT,
-        })
+        Repair::new(ctx, instance, to)
     }
 
     /// As master: the moves that would spread the services better.
@@ -208,7 +231,7 @@ impl Failover {
     }
 
     /// The boards to which an instance should not move. None: it cannot move now.
-    fn excluded_targets(
+    pub(super) fn excluded_targets(
         &self,
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -251,14 +274,14 @@ pub(in crate::parts::failover) fn names(row: &Row, board: NodeId) -> bool {
 }
 
 /// Whether an instance may stop for a move: it does not serve, or all other instances of its service do.
-fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
+pub(super) fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
     let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&row.service));
     let mut live =
         rows.into_iter().flatten().filter(|it| !it.retiring && ctx.members.is_up(&it.active));
     serves(ctx, row).is_none() || live.all(|other| serves(ctx, other).is_some())
 }
 
-fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+pub(super) fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
     ctx.members.get(node).is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
         && !ctx.members.is_sick(node)
 }

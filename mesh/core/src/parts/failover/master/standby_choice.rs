@@ -213,14 +213,14 @@ impl Failover {
     }
 
     /// As master: replaces one standby that does not meet the conditions of its service, or that could not run all that it would
-    /// take over.
+    /// take over. Returns whether it has.
     pub(super) fn repair_standby(
         &mut self,
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
         fit: impl Fn(&NodeId) -> bool,
-    ) {
-        let Some(mut placer) = placer(ctx, &self.pending(snapshot)) else { return };
+    ) -> bool {
+        let Some(mut placer) = placer(ctx, &self.pending(snapshot)) else { return false };
         for row in
             free_rows(ctx, snapshot).filter(|row| row.ready && ctx.members.is_up(&row.active))
         {
@@ -242,9 +242,10 @@ impl Failover {
             };
             if let Some(node) = chosen.filter(has_capacity) {
                 self.name_standby(ctx, row, node);
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// Skips a board that was unusable as a standby. A board that died, is sick, is drained or leaves is not
