@@ -712,7 +712,7 @@ impl Node {
             changing: self.authority.changing().collect(),
             pending: self.authority.pending(),
             suspected: self.membership.suspicions().subjects().chain(withdrawn).collect(),
-            inherits: self.authority.inherits(now),
+            inherits: self.authority.inherits(now) || self.authority.awaits_actives(now),
         }
     }
 

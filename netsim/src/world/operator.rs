@@ -376,7 +376,8 @@ impl World {
             expires: issued + ORDER_SECONDS,
             action,
         };
-        if self.plan.boards == 2 && matches!(wanted.what, OrderKind::RecoverMesh(_)) {
+        let is_pair = self.boards.iter().filter(|it| !it.hardware.is_witness()).count() == 2;
+        if is_pair && matches!(wanted.what, OrderKind::RecoverMesh(_)) {
             let key = &self.boards[usize::from(board)].keypair;
             let order = Order { operator: key.public(), ..order };
             return SignedOrder::seal_as_survivor(&order, key, random.into())

@@ -1,6 +1,6 @@
 //! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
 
-use hedgerow::control::schema::{BoardState, NodeView, Status};
+use hedgerow::control::schema::{BoardState, ExtendedNodeView, NodeView, Status};
 use hedgerow::orders::Error;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Incarnation, NodeId};
@@ -223,8 +223,10 @@ async fn recover_mesh(context: &Context, dead: &[String]) -> Outcome {
         begins: status.recoveries + 1,
         alone: Some(status.node),
     };
-    let is_pair =
-        status.nodes.iter().filter(|it| it.board_state() != BoardState::Left).count() == 2;
+    let members: Vec<ExtendedNodeView> = context.client().get("/v1/nodes").await?;
+    let boards =
+        members.iter().filter(|it| it.base.board_state() != BoardState::Left && !it.witness);
+    let is_pair = boards.count() == 2;
     // A token of the API must not get the rights of the folder's owner.
     let is_owner = context.is_command_line() && !context.is_client();
     match context.orders().order(action.clone()).await {

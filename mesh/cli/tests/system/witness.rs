@@ -5,7 +5,7 @@ use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, SmallDisk, finish, until};
+use hedgerow_testkit::{Board, SmallDisk, finish, form_mesh, until};
 use rustix::process::geteuid;
 
 use crate::harness::program::{HEDGEROW, file};
@@ -78,6 +78,36 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
     assert!(!witness.home.join("services").exists());
     let mut copies = fs::read_dir(witness.home.join("copies")).unwrap();
     assert!(copies.all(|it| it.unwrap().file_name() == ".lock"));
+}
+
+#[test]
+fn without_witness_and_key_the_second_board_continues_by_the_command_that_status_proposes() {
+    let mut boards = form_mesh(HEDGEROW, 2, |board, index| {
+        board.up_as(up(board, &format!("pi-{index}")));
+    });
+    let mut witness = join_witness(&boards[0]);
+    boards[0].json(&["run", &file(&boards[0], VAULT)]);
+    until("any member may die", || {
+        boards[1].status().unwrap()["survives"] == true
+            && boards[1].instance("vault")["ready"] == true
+    });
+    witness.kill();
+    boards[0].kill();
+
+    let survivor = &boards[1];
+    until("the proposed command is accepted", || {
+        let status = survivor.status().unwrap().to_string();
+        let proposed = status.split('`').find(|it| it.contains(" recover --dead "));
+        proposed.is_some_and(|line| {
+            let words = Vec::from_iter(line.split(' ').skip_while(|word| *word != "recover"));
+            survivor.try_json(&words).code == Some(0)
+        })
+    });
+    until("the service runs there", || {
+        let vault = survivor.instance("vault");
+        vault["state"] == "running" && vault["active"] == "pi-1"
+    });
+    assert!(survivor.try_json(&["stop", "vault"]).err.contains("operator.key"));
 }
 
 #[test]

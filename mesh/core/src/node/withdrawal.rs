@@ -224,7 +224,7 @@ impl Node {
             && table.voters[..] == [self.me.id()]
             && self.members.only_other(&self.me.id()).is_some_and(is_absent);
         let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
-        authority.give_vote_away(&mut ctx) || may_connect
+        authority.drops_witness(&ctx) || authority.give_vote_away(&mut ctx) || may_connect
     }
 
     /// Whether a service of this board stops, or is being handed over.

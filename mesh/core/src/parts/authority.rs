@@ -35,6 +35,7 @@ mod first_contact;
 mod fitness;
 mod govern;
 mod leadership;
+mod outage;
 mod partner;
 pub mod rank;
 mod recovery;
@@ -107,6 +108,7 @@ pub struct Authority {
     master: Option<NodeId>,
     /// The time at which the next heartbeat of that master is overdue.
     master_due: Time,
+    outage: outage::Outage,
     supported: support::Supported,
     holders: support::Holders,
     /// After a restart: the end of the longest promise that this node may have forgotten.
@@ -182,6 +184,7 @@ impl Authority {
             promise,
             master: None,
             master_due: now,
+            outage: outage::Outage::default(),
             supported: BTreeMap::new(),
             restart_wait_until: promise.until(),
             partner_wait_until: Time::default(),
@@ -302,6 +305,7 @@ impl Authority {
     fn step_down(&mut self, ctx: &mut CallContext<'_>, why: &str) {
         if let Role::Leader(leadership) = &self.role {
             self.promise.hold_until(leadership.issued());
+            self.outage.on_stepped_down(ctx.now);
             self.master = None;
             self.abandon_changes();
             ctx.event(Event::SteppedDown { term: self.term.0, why: why.to_owned() });

@@ -249,6 +249,11 @@ impl KnownVoters {
         self.newest.voters.first().copied().filter(|_| self.newest.voters.len() == 1)
     }
 
+    /// The voters of the newest table that this node knows.
+    pub(crate) fn newest(&self) -> &[NodeId] {
+        &self.newest.voters
+    }
+
     /// Whether that board may be a voter, as far as this node knows.
     pub fn may_vote(&self, node: &NodeId) -> bool {
         self.all().any(|known| known.is_open() || known.voters.contains(node))

@@ -11,7 +11,7 @@ use crate::base::codec::CodecError;
 use crate::base::id::{Keypair, NodeId};
 use crate::parts::call_context::CallContext;
 use crate::service::order::{Action, Order, SignedOrder};
-use crate::wire::WIRE_PAIRS;
+use crate::wire::{WIRE_PAIRS, WIRE_SURVIVES_WITH_WITNESS};
 
 /// How many recoveries a board may have missed. Without a limit, one order could use up all generations.
 const MISSED_MAX: u32 = 8;
@@ -53,10 +53,13 @@ impl CallContext<'_> {
             .members
             .only_other(&me)
             .filter(|it| self.shares_vote_with(it) && self.both_speak(it, WIRE_PAIRS));
-        let order = self.survivors_order(signed).filter(|it| it.operator == me && other.is_some());
+        let is_allowed = other.is_some()
+            || self.is_one_of_two_beside_witness(&me)
+                && self.members.below(WIRE_SURVIVES_WITH_WITNESS).next().is_none();
+        let order = self.survivors_order(signed).filter(|it| it.operator == me && is_allowed);
         let order = order.ok_or(
-            "without the operator's key, only a mesh of two boards with one voter can be recovered, and both must be \
-             newer than 0.3.1. Restore the keys on this board first",
+            "without the operator's key, only a mesh of two boards can be recovered. Both must be newer than 0.3.1, or \
+             with a witness, all three newer than 0.4.0. Restore the keys on this board first",
         )?;
         order.check_time(self.time.for_orders(self.now)).map_err(|why| why.to_string())?;
         Ok(order)
@@ -66,8 +69,24 @@ impl CallContext<'_> {
     /// board's own table tells who the partner was.
     pub(crate) fn partners_recovery(&self, signed: &SignedOrder) -> Option<Order> {
         let (me, order) = (self.me.id(), self.survivors_order(signed)?);
+        // Boards may have joined or left since the recovery. A voter is trusted anyway.
+        let voters = self.directory.voters().newest();
+        let votes_beside_witness =
+            voters.contains(&order.operator) && voters.iter().any(|it| self.members.is_witness(it));
+        if votes_beside_witness || self.is_one_of_two_beside_witness(&order.operator) {
+            return Some(order);
+        }
+
         let partner = self.members.only_other(&me).or_else(|| self.directory.paired_with(&me))?;
         (partner == order.operator && self.shares_vote_with(&partner)).then_some(order)
+    }
+
+    /// Whether the mesh has a witness, and `node` is one of its two boards. Each of them votes, or may get the only vote.
+    fn is_one_of_two_beside_witness(&self, node: &NodeId) -> bool {
+        let members = self.members.iter().map(|(it, _)| it).filter(|it| !self.members.has_left(it));
+        let (witnesses, boards): (Vec<&NodeId>, Vec<&NodeId>) =
+            members.partition(|it| self.members.is_witness(it));
+        !witnesses.is_empty() && boards.len() == 2 && boards.contains(&node)
     }
 
     /// Whether the mesh has one vote, which is with this board or with `other`.

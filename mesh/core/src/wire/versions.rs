@@ -172,3 +172,7 @@ pub(crate) const WIRE_RETAINS: u16 = 6;
 /// A subscriber asks the publisher for the messages that it has missed.
 /// Below: a board neither asks nor is asked, so the messages that die with a forwarder are only reported.
 pub(crate) const WIRE_REPAIRS: u16 = 6;
+
+/// One of two boards may sign a forced recovery with its own key, also beside a witness.
+/// Below: a board refuses that order, so nobody gives it.
+pub(crate) const WIRE_SURVIVES_WITH_WITNESS: u16 = 6;

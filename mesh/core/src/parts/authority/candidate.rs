@@ -123,6 +123,7 @@ impl Authority {
 
         self.role = Role::Leader(Box::new(Leadership::new(me, ctx.now, self.preset.lease)));
         self.master = Some(me);
+        self.outage.on_elected(ctx.now, self.preset.lease);
 
         // The placement table that this node has inherited must be committed again in the new term before the node
         // decides anything.

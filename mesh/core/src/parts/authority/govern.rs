@@ -12,6 +12,7 @@ use super::witness::is_second_witness;
 use super::{Authority, Role};
 use crate::base::bounded::List;
 use crate::base::id::NodeId;
+use crate::base::machine::Time;
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::state::members::Member;
@@ -208,9 +209,14 @@ impl Authority {
 
     /// Whether a voter has left, or has not answered for so long that another board should take its place.
     pub(super) fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
-        let Role::Leader(leadership) = &self.role else { return false };
         let has_left = ctx.members.get(node).is_none_or(|m| m.standing == Liveness::Left);
-        let silent_since = leadership.peer(node).answered_at.unwrap_or(leadership.since());
-        has_left || ctx.now.since(silent_since) >= self.preset.voter_grace
+        matches!(self.role, Role::Leader(_)) && has_left
+            || self.silence_of(node, ctx.now) >= self.preset.voter_grace
+    }
+
+    /// For how long a voter has not answered this master. Zero if this board is no master.
+    pub(super) fn silence_of(&self, node: &NodeId, now: Time) -> Duration {
+        let Role::Leader(leadership) = &self.role else { return Duration::ZERO };
+        now.since(leadership.peer(node).answered_at.unwrap_or(leadership.since()))
     }
 }

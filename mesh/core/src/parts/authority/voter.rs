@@ -133,6 +133,7 @@ impl Authority {
         // The sender is the master of this term. This voter promises to elect no other one during the lease.
         self.master = Some(from);
         self.master_due = ctx.now + lease / 4;
+        self.outage.on_master_seen(ctx.now);
         self.promise.extend(ctx.now, lease);
         self.schedule(ctx, self.promise.until());
         self.keep_links(ctx);

@@ -52,7 +52,7 @@ impl Authority {
 
         if !self.table.electorate().contains(node) || has_majority(&is_confirming) {
             Clearance::Go
-        } else if has_majority(&is_connected) {
+        } else if has_majority(&is_connected) || self.drops_witness(ctx) {
             Clearance::Wait
         } else {
             Clearance::Needed

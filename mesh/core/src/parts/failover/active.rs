@@ -171,9 +171,8 @@ impl Failover {
         // This board does not remember what a former standby granted to the earlier process.
         assignment.switch.old_lease_until =
             self.restart_wait_until.max(ctx.now + self.preset.lease);
-        if !assignment.row.ready {
-            assignment.sole.ungranted_until = assignment.switch.old_lease_until;
-        }
+        // The earlier process may have run alone under a row that its journal lacks.
+        assignment.sole.ungranted_until = assignment.switch.old_lease_until;
         self.assignments.insert(instance, assignment);
     }
 
@@ -202,7 +201,8 @@ impl Failover {
         let entry = self.assignments.entry(instance.clone());
         let assignment = entry.or_insert_with(|| Assignment::new(row.clone(), now));
         let is_new_order = known.as_ref().is_some_and(|known| known.spec != row.spec);
-        assignment.sole.on_row(known.as_ref(), is_new_order);
+        let was_sole = known.as_ref().is_some_and(|it| sole::may_allow_running_alone(ctx, it));
+        assignment.sole.on_row(was_sole, is_new_order);
         let was_saving = (is_new_order || row.retiring) && assignment.save_again();
         let standby_spec = self.abilities.get(&instance).map(|ability| ability.spec);
         assignment.update_trial(ctx, &row, is_new_epoch, standby_spec);

@@ -137,7 +137,8 @@ impl Failover {
             return Some(Claimed::Restore(at));
         }
         if assignment.lost {
-            return assignment.may_claim_ready().then_some(Claimed::Lost);
+            let may_claim = assignment.may_claim_ready() && assignment.knows_order(ctx);
+            return may_claim.then_some(Claimed::Lost);
         }
 
         if (assignment.cannot_begin() || assignment.data.only_base_state_left)
@@ -170,7 +171,8 @@ impl Failover {
         }
 
         let standby = row.standby?;
-        let could_be_ready = !row.ready && holds_state(ctx, assignment, standby);
+        let could_be_ready =
+            !row.ready && assignment.knows_order(ctx) && holds_state(ctx, assignment, standby);
         if could_be_ready && assignment.has_all_fsyncs(ctx, standby) {
             return assignment.may_claim_ready().then_some(Claimed::Ready);
         }

@@ -180,7 +180,7 @@ impl Assignment {
     }
 
     /// Whether the row marks the standby as ready, or a claim in transit may still do so.
-    fn standby_may_take(&self) -> bool {
+    pub(super) fn standby_may_take(&self) -> bool {
         self.row.ready || self.log.vouched == Some(self.row.revision)
     }
 

@@ -1,7 +1,8 @@
 //! An instance that no other board may take extends its own lease (rule `sole-board-runs-on`).
 //!
 //! Only a claim of the active makes its standby ready. So the active need not hear of a new standby in time. It
-//! only has to delay that claim until it cannot use its own lease any more.
+//! only has to delay that claim until it cannot use its own lease any more. For the same reason, a standby that is not
+//! ready does not count, if the journal shows that no such claim was made.
 
 use core::time::Duration;
 
@@ -16,12 +17,12 @@ use crate::wire::failover::Claimed;
 /// After its start, a board waits so long for the mesh. An operator may have recovered the service elsewhere.
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What may remain of a row without a standby.
+/// What may remain of a row under which the instance may run alone.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::parts::failover) struct Sole {
     /// How many rows are being written.
     unsynced_rows: u32,
-    /// Whether a power cut may bring an outdated row without a standby back.
+    /// Whether a power cut may bring such a row back, although it is outdated.
     may_return: bool,
     /// Whether that row has another order. A new version without data would let the master replace this board.
     pub(super) has_other_order: bool,
@@ -30,9 +31,9 @@ pub(in crate::parts::failover) struct Sole {
 }
 
 impl Sole {
-    pub(super) fn on_row(&mut self, before: Option<&Row>, is_new_order: bool) {
+    pub(super) fn on_row(&mut self, was_sole: bool, is_new_order: bool) {
         self.unsynced_rows += 1;
-        self.may_return |= before.is_some_and(|row| row.standby.is_none());
+        self.may_return |= was_sole;
         self.has_other_order |= self.may_return && is_new_order;
     }
 
@@ -44,11 +45,28 @@ impl Sole {
 }
 
 impl Assignment {
+    /// Whether no other board may take the instance, by this row or by a claim about it.
+    fn is_sole(&self, has_log: bool) -> bool {
+        let switches = self.is_switching() || self.is_recording_switch(self.row.revision);
+        // Only with the log does the journal have each claim that makes a standby ready.
+        let is_unready = has_log && !self.standby_may_take() && !switches;
+        self.row.standby.is_none() || is_unready
+    }
+
+    /// Whether a claim may make the standby ready. The order says whether the journal must have such a claim.
+    pub(in crate::parts::failover) fn knows_order(&self, ctx: &CallContext<'_>) -> bool {
+        self.row.ready || self.log.is_used || ctx.specs.get(&self.row.spec).is_some()
+    }
+
     /// Whether the instance needs no grant. `started_at` is the start of this process.
     pub(super) fn may_run_alone(&self, ctx: &CallContext<'_>, started_at: Time) -> bool {
         let stays_here = |spec| self.lease.has_data() || is_pinned(spec);
         let has_run = self.has_shim() || self.lease.until() > started_at;
-        self.row.targets().next().is_none()
+        // A standby that is up is about to become ready, which an own lease would delay.
+        let is_alone = self.row.fill.is_none()
+            && self.row.standby.is_none_or(|standby| !ctx.members.is_up(&standby));
+        is_alone
+            && self.is_sole(has_log(ctx, &self.row) == Some(true))
             && self.should_run()
             && !self.is_unused()
             && (has_run || ctx.now.since(started_at) >= MESH_TIMEOUT)
@@ -59,8 +77,24 @@ impl Assignment {
     /// Whether this claim could let another board start while this one may still run alone.
     pub(in crate::parts::failover) fn must_delay(&self, claim: Claimed, now: Time) -> bool {
         let is_ungranted = self.sole.ungranted_until > now.max(self.lease.granted_until());
-        self.sole.may_return || is_ungranted && matches!(claim, Claimed::Ready | Claimed::Filled)
+        let is_harmless =
+            matches!(claim, Claimed::Unready | Claimed::NeedStandby | Claimed::AbortFill);
+        self.sole.may_return && !is_harmless
+            || is_ungranted && matches!(claim, Claimed::Ready | Claimed::Filled)
     }
+}
+
+/// Whether a process that finds this row in its journal might run alone.
+pub(in crate::parts::failover) fn may_allow_running_alone(
+    ctx: &CallContext<'_>,
+    row: &Row,
+) -> bool {
+    row.standby.is_none() || !row.ready && has_log(ctx, row) != Some(false)
+}
+
+/// None: this board lacks the order.
+fn has_log(ctx: &CallContext<'_>, row: &Row) -> Option<bool> {
+    ctx.specs.get(&row.spec).map(|spec| spec.fsync().is_some())
 }
 
 /// Whether the service runs without grants because only one board can meet its constraints.
@@ -84,14 +118,30 @@ mod tests {
     use crate::state::table::samples::row;
 
     #[test]
+    fn a_standby_does_not_count_only_if_no_claim_can_make_it_ready() {
+        let [me, other]: [NodeId; 2] = [1, 2].map(|it| board(it, |_| ()).id());
+        let unready = || Assignment::new(Row { ready: false, ..row("kv", me, Some(other)) }, at(0));
+        let is_sole = |change: fn(&mut Assignment)| {
+            let mut it = unready();
+            change(&mut it);
+            it.is_sole(true)
+        };
+
+        assert!(unready().is_sole(true) && !unready().is_sole(false));
+        assert!(!is_sole(|it| it.row.ready = true));
+        assert!(!is_sole(|it| it.log.vouched = Some(it.row.revision)));
+        assert!(!is_sole(|it| it.switching = Some(it.row.revision)));
+    }
+
+    #[test]
     fn a_first_standby_gets_ready_only_when_the_active_cannot_run_alone_any_more() {
         let [me, other]: [NodeId; 2] = [1, 2].map(|it| board(it, |_| ()).id());
         let mut it = Assignment::new(row("kv", me, Some(other)), at(0));
         it.sole.ungranted_until = at(5000);
         assert_eq!([4999, 5000].map(|now| it.must_delay(Claimed::Ready, at(now))), [true, false]);
 
-        it.sole.on_row(None, false);
-        it.sole.on_row(Some(&row("kv", me, None)), false);
+        it.sole.on_row(false, false);
+        it.sole.on_row(true, false);
         for is_delayed in [true, false] {
             it.record_assigned_durable(it.row.epoch);
             assert_eq!(it.must_delay(Claimed::Ready, at(9000)), is_delayed);
