@@ -74,12 +74,25 @@ fn two_boards_and_a_witness_keep_maps_and_leaders_through_one_death() {
     assert!(next["epoch"].as_u64().unwrap() > epoch, "{next}");
     until("ps says that one disk has the maps", || survivor.instance(MAPS)["ready"] == false);
 
-    let refused = survivor.text(&["map", "put", "farm", "alone", "4", "--ttl", "0s"]);
+    // No other board may take the maps, so they need no master.
+    witness.kill();
+    until("there is no master", || survivor.status().unwrap()["master"]["reigns"] == false);
+    put(survivor, "without-witness", 4);
+}
+
+#[test]
+fn a_board_that_is_cut_off_prints_its_last_value_as_stale() {
+    let mut boards = form_mesh(HEDGEROW, 2, |board, index| board.up(&format!("pi-{index}")));
+    put(&boards[0], "key", 3);
+    until_protected(&boards);
+    let (founder, [guest]) = boards.split_first_mut().unwrap() else { panic!() };
+
+    let refused = guest.text(&["map", "put", "farm", "key", "4", "--ttl", "0s"]);
     assert!(refused.err.contains("leave `--ttl` out"), "{refused:?}");
 
-    let get_stale = || survivor.text(&["map", "get", "farm", "alone", "--stale"]).success();
+    let get_stale = || guest.text(&["map", "get", "farm", "key", "--stale"]).success();
     assert_eq!(get_stale().err, "");
-    witness.kill();
+    founder.kill();
     until("the value is stale", || get_stale().err.contains("the last value"));
     assert_eq!(get_stale().out, "3\n");
 }
