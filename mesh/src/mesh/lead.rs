@@ -114,7 +114,14 @@ impl Messaging {
 
         let (elected, election) = oneshot::channel();
         let task = self.client.spawn(candidate.run(elected, self.is_stopping.subscribe()));
-        let outcome = async { election.await.map_err(|_| MeshError::Gone)? };
+        let outcome = async {
+            let Ok(outcome) = election.await else {
+                // The board is about to stop. A program that ended on this error could not restart for its update.
+                self.client.stopped().await;
+                return Err(MeshError::Gone);
+            };
+            outcome
+        };
         let epoch = unless_refused(&self.client, outcome).await?;
         Ok(Leader { epoch, candidate: id, lease, task })
     }
