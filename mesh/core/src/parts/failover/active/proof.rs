@@ -85,8 +85,9 @@ impl Assignment {
         match (copy.map(|copy| own.loss(copy, row.epoch)), self.proof) {
             (Some(Loss::Certain), _) => Some(Proof::Failed),
             _ if row.lost => Some(self.proof),
-            // If the standby is not ready, its predecessor may have more.
-            (Some(Loss::None), _) => (row.ready || is_new).then_some(Proof::Settled),
+            // If the standby is not ready, its predecessor may have more. A board that went back in time may also have
+            // forgotten states that no standby got, and must not use their names again.
+            (Some(Loss::None), _) => (row.ready && !went_back || is_new).then_some(Proof::Settled),
             (Some(Loss::Possible), _) if !self.is_protected(ctx) || row.able == Some(false) => None,
             (Some(Loss::Possible), Proof::Awaited(_)) => Some(Proof::Yielding(deadline)),
             (_, Proof::Awaited(None)) => {
