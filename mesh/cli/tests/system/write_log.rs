@@ -111,6 +111,27 @@ impl Cluster {
 
     /// Signals the processes of a board that have this argument or name.
     pub(crate) fn signal(&self, number: usize, argument: &str, signal: Signal) {
+        for id in self.processes_with(number, argument) {
+            // A child may have ended with its parent.
+            let _ = kill_process(Pid::from_raw(id as i32).unwrap(), signal);
+        }
+    }
+
+    /// Returns when no thread of the agent runs any more. On a busy computer, that is some time after the signal.
+    pub(crate) fn stop_agent(&self, number: usize) {
+        self.signal(number, "up", Signal::STOP);
+        for id in self.processes_with(number, "up") {
+            until("the agent has stopped", || {
+                let mut threads = fs::read_dir(format!("/proc/{id}/task")).unwrap().flatten();
+                threads.all(|thread| {
+                    let status = fs::read_to_string(thread.path().join("status"));
+                    status.ok().is_none_or(|it| it.contains("State:\tT"))
+                })
+            });
+        }
+    }
+
+    fn processes_with(&self, number: usize, argument: &str) -> Vec<u32> {
         let is_match = |id: &u32| {
             let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
@@ -119,10 +140,7 @@ impl Cluster {
         };
         let found: Vec<u32> = self.processes(number).into_iter().filter(is_match).collect();
         assert!(!found.is_empty(), "no process has the argument {argument}");
-        for id in found {
-            // A child may have ended with its parent.
-            let _ = kill_process(Pid::from_raw(id as i32).unwrap(), signal);
-        }
+        found
     }
 
     fn mounts(&self, number: usize) -> usize {

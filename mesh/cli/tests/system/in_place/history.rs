@@ -116,7 +116,7 @@ fn a_restore_names_the_time_in_which_the_agent_has_kept_no_history() {
     until_history_is_open(&cluster);
 
     // An fsync would wait for the agent.
-    cluster.signal(1, "up", rustix::process::Signal::STOP);
+    cluster.stop_agent(1);
     write(&cluster, 1, "echo missed > word");
     let missed_at = unix_now();
     until("two more seconds have begun", || unix_now() > missed_at + 1);
