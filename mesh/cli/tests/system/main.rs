@@ -68,6 +68,7 @@ mod publish;
 mod quiet;
 mod reach;
 mod releases;
+mod remedies;
 mod remote;
 mod replicas;
 mod revisions;

@@ -51,7 +51,12 @@ impl Facts<'_> {
 
     /// Whether the fault is probably that of this board. If it misses only one board, either of the two may have failed.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.reaches_nobody() && self.missed().len() > 1
+        // An operator has said that the others are gone, and needs the commands that forget them.
+        let master = self.status.master.as_ref();
+        let decides_alone =
+            master.is_some_and(|it| it.node == self.status.node && it.voters.len() == 1);
+        let is_recovered = decides_alone && self.status.recoveries > 0;
+        self.reaches_nobody() && self.missed().len() > 1 && !is_recovered
     }
 
     /// Adds the one entry of a board that is cut off. It replaces those about the master and the boards that are down.
