@@ -13,8 +13,8 @@ pub use hedgerow_core::interface::io::Transferred;
 pub use hedgerow_core::interface::power::PowerView;
 pub use hedgerow_core::interface::scaling::ScalingView;
 pub use hedgerow_core::interface::views::{
-    Dial, JobView, MasterView, MoveView, NodeView, PublishedView, Scope, StateName, StatusView,
-    Target, ViewState,
+    Dial, FollowerView, JobView, MasterView, MoveView, NodeView, PublishedView, Scope, StateName,
+    StatusView, Target, ViewState,
 };
 pub use hedgerow_core::service::drill::Drill;
 pub use hedgerow_core::service::health::{Check, Health, LocalPort};

@@ -16,8 +16,10 @@ mod views;
 
 pub use self::views::{BoardTelemetry, InstanceTelemetry, Readings, Telemetry, TelemetryHistory};
 
-/// The only metric that is not a sum over the instances of a service.
 pub(crate) const COPY_AGE: &str = "copy_age";
+pub(crate) const FOLLOWER_LAG: &str = "follower_lag";
+/// The metrics that are not a sum over the instances of a service.
+const AGES: [&str; 2] = [COPY_AGE, FOLLOWER_LAG];
 /// The reason for a rate whose counter was read only once.
 pub(crate) const TOO_EARLY: &str = "it needs a second measurement";
 /// No value is larger. So sums of the values of other boards stay finite.

@@ -29,6 +29,7 @@ mod clones;
 mod copy;
 mod dial;
 mod driver;
+mod followers;
 mod gate;
 mod images;
 mod injection;

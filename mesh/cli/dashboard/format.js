@@ -86,6 +86,7 @@ const METRICS = {
   power: unit(`${SPACE}W`),
   throttled: (value) => (value > 0 ? "yes" : "no"),
   copy_age: span,
+  follower_lag: span,
   requests: unit("/s"),
   errors: unit("/s"),
   connections: unit("/s"),

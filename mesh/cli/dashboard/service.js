@@ -52,6 +52,7 @@ const CHARTS = [
   },
   { title: "Connections", lines: [["connections"]] },
   { title: "Age of the copy", lines: [["copy_age"]] },
+  { title: "Lag of the follower", lines: [["follower_lag"]] },
 ];
 
 const charted = { container: "" };
@@ -170,6 +171,20 @@ function placedHere({ boards }, { instances }) {
   return instances.map((it) => (it.isEverywhere ? { ...it, on: boards.find((board) => board.me) } : it));
 }
 
+/** @param {Mesh} mesh @param {Placed[]} instances @returns {Column<Placed>[]} */
+function followerColumns({ status: { followers = {} }, boards }, instances) {
+  const link = (/** @type {Placed} */ { instance }) => {
+    const follower = followers[instance];
+    const board = boards.find((it) => it.node === follower?.node);
+    return follower ? boardLink(board, follower.board) : muted("–");
+  };
+  if (!instances.some((it) => followers[it.instance])) return [];
+  return [
+    { title: "Follower", cell: link },
+    { title: "Its lag", kind: "number", cell: (it) => reading(measured(it), "follower_lag") },
+  ];
+}
+
 /** @param {Mesh} mesh @param {Placed[]} instances @param {Record<string, Detail>} details */
 function instanceTable(mesh, instances, details) {
   const isTold = (/** @type {string} */ why) => [...mesh.problems, ...mesh.notices].some((it) => it.text === why);
@@ -182,6 +197,7 @@ function instanceTable(mesh, instances, details) {
     { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
     { title: "Standby", cell: standbyOf },
     { title: "A death loses", kind: "number", cell: loss },
+    ...followerColumns(mesh, instances),
     { title: "Up for", kind: "number", cell: (it) => uptime(details[it.instance]?.uptime_ms) },
     { title: "Restarts", kind: "number", cell: restarts },
     { title: "CPU", kind: "number", cell: (it) => reading(measured(it), "cpu") },

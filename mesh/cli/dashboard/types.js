@@ -15,6 +15,7 @@
  * @property {Problem[]} [problems]
  * @property {Problem[]} [notices]
  * @property {Record<string, string[]>} [not_copied]
+ * @property {Record<string, {board: string, node: string}>} [followers]
  * @property {Record<string, {path: string}>} [paths]
  */
 

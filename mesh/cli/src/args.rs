@@ -344,7 +344,7 @@ pub(crate) enum Command {
     /// Continue after boards have died: with one service, or with the whole mesh.
     Recover {
         /// The service. Without it, the mesh is recovered: this board decides alone until other boards become
-        /// voters.
+        /// voters, and each service of which only the follower is left continues there.
         service: Option<ShortName>,
         /// The board that is to run the service, from the newest state that it has.
         #[arg(long, value_name = "BOARD")]

@@ -170,7 +170,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Forget { board } => show_result(context, maintenance::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());
-            show_result(context, maintenance::recover(context, service, from, &dead, force))
+            show_result(context, operations::recover::recover(context, service, from, &dead, force))
         }
         Command::Ps(args) => block_on(service::ps::ps(context, args)),
         Command::Stats(args) => block_on(stats::stats(context, args)),

@@ -9,6 +9,7 @@ pub(crate) mod join;
 pub(crate) mod maintenance;
 pub(crate) mod power;
 pub(crate) mod prune;
+pub(crate) mod recover;
 pub(crate) mod remote;
 pub(crate) mod revisions;
 pub(crate) mod rollout;

@@ -12,6 +12,7 @@ pub mod confirmation;
 mod departure;
 mod drills;
 mod findings;
+mod followers;
 mod handshake;
 mod health;
 mod incarnations;

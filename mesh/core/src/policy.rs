@@ -2,6 +2,7 @@
 //! instances a service has.
 
 pub(crate) mod capacity;
+pub(crate) mod followers;
 pub(crate) mod growth;
 pub(crate) mod health;
 pub(crate) mod lease_times;
@@ -13,4 +14,5 @@ pub(crate) mod power;
 pub(crate) mod protection;
 pub(crate) mod rebalance;
 pub mod scaling;
+pub(crate) mod sites;
 pub mod weights;

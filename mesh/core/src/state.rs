@@ -3,6 +3,7 @@
 pub mod change;
 pub(crate) mod copy_progress;
 pub mod directory;
+pub(crate) mod followers;
 pub mod holdings;
 pub mod hosting;
 pub mod jobs;

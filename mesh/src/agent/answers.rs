@@ -16,7 +16,7 @@ use hedgerow_core::interface::io::{
 };
 use hedgerow_core::interface::reason::{Finding, Reason};
 #[cfg(feature = "control")]
-use hedgerow_core::interface::views::ExtendedNodeView;
+use hedgerow_core::interface::views::{ExtendedNodeView, FollowerView};
 use hedgerow_core::words::Explain as _;
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +88,9 @@ pub struct ExtendedStatus {
     /// The Git commit of the program on the board that answers. None: unknown.
     #[serde(default)]
     pub commit: Option<String>,
+    /// The follower of each instance that has three copies.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub followers: BTreeMap<String, FollowerView>,
 }
 
 impl Deref for ExtendedStatus {
@@ -195,7 +198,8 @@ impl Client {
     /// # Errors
     /// The node has stopped.
     pub async fn extended_status(&self) -> Result<ExtendedStatus, AskError> {
-        Ok(ExtendedStatus { base: self.status().await?, commit: build_commit() })
+        let (base, followers) = (self.status().await?, self.followers().await?);
+        Ok(ExtendedStatus { base, commit: build_commit(), followers })
     }
 
     /// All members, with the fields that the node's own answer lacks.

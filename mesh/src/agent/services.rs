@@ -9,6 +9,7 @@ mod confirm;
 mod data;
 mod findings;
 mod folders;
+mod followers;
 mod history;
 mod largest_user;
 mod lineage;
@@ -403,7 +404,9 @@ impl Services {
             Effect::Fsyncs { instance, epoch, need } => {
                 self.copies.feeds.need(&instance, epoch, need)
             }
-            Effect::Serve { instance, to } => self.copies.serve(instance, to),
+            Effect::Serve { instance, to } => {
+                self.copies.serve(instance.clone(), &to, node.served_follower(&instance));
+            }
             Effect::Fetch { instance, id, from, spec } => {
                 self.copies.fetch(swarm, instance, id, from, spec);
             }

@@ -12,7 +12,7 @@ pub use hedgerow_core::interface::io::{
     InstanceView, MasterView, MoveView, NodeView, ResolvedView, ViewState, WhyView,
 };
 pub use hedgerow_core::interface::views::{
-    BoardRole, BoardState, ExtendedNodeView, FsyncState, LinkState, ServiceState,
+    BoardRole, BoardState, ExtendedNodeView, FollowerView, FsyncState, LinkState, ServiceState,
 };
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};

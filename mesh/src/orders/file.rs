@@ -25,7 +25,7 @@ use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
 use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
     ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, DISK, ENV_MAX, KeepStates, Later, Limits, OnIsolation,
-    PORTS_MAX, Port, Publish, Restart, ServiceSpec, SpecError, USER_BYTES_MAX, Word,
+    PORTS_MAX, Port, Publish, Restart, ServiceSpec, SpecError, THIRD_COPY, USER_BYTES_MAX, Word,
 };
 use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
@@ -398,6 +398,7 @@ impl Spans {
 }
 
 fn specification(file: File) -> Result<ServiceSpec, TooMany> {
+    let has_third_copy = file.replicate.as_ref().is_some_and(|it| it.get_ref().has_third_copy());
     let (access, routing) = (access::of(&file), routing::of(&file));
     let log = replicate::log(&file);
     let replicate = file.replicate.map(Spanned::into_inner).unwrap_or_default();
@@ -412,6 +413,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
     let kept = file.keep_states.map(Spanned::into_inner).unwrap_or_default();
     let mut extensions = kept.extensions();
     extensions.set(DISK, file.disk.map(|disk| disk.0.into_bytes())).expect("a short path fits");
+    extensions.set(THIRD_COPY, has_third_copy.then(Vec::new)).expect("it has no bytes");
     Ok(ServiceSpec {
         name: file.name.into_inner(),
         command: file.command.map(Spanned::into_inner).unwrap_or_default(),

@@ -38,7 +38,8 @@ impl Readings {
     pub(crate) fn add(&mut self, part: &Self) {
         for (metric, value) in &part.values {
             let sum = self.values.entry(metric.clone()).or_default();
-            *sum = if metric == super::COPY_AGE { sum.max(*value) } else { *sum + value };
+            *sum =
+                if super::AGES.contains(&metric.as_str()) { sum.max(*value) } else { *sum + value };
         }
         self.missing.extend(part.missing.clone());
         self.missing.retain(|metric, _| !self.values.contains_key(metric));

@@ -37,6 +37,8 @@ pub(crate) enum Extended {
     Subscribe { nodes: Option<Vec<BoardIndex>>, topic: String },
     /// The application publishes `burst` messages of `bytes` every `ms`, unless its node has no capacity.
     Stream { node: BoardIndex, topic: String, ms: u64, burst: Option<usize>, bytes: Option<usize> },
+    /// Wherever it stands in the schedule: each service that has data and a standby asks for three copies.
+    ThreeCopies,
     /// Any other fault, until its roles are resolved. Files name that fault.
     ByRole(ByRole),
 }
@@ -59,7 +61,7 @@ pub(crate) enum Sickness {
 
 impl Extended {
     /// The names in scenario files.
-    pub(crate) const NAMES: [&str; 8] = [
+    pub(crate) const NAMES: [&str; 10] = [
         "sick-disk",
         "memory-pressure",
         "reboot",
@@ -68,6 +70,7 @@ impl Extended {
         "clone",
         "subscribe",
         "stream",
+        "three-copies",
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -80,6 +83,7 @@ impl Extended {
             Self::Clone { .. } => "clone",
             Self::Subscribe { .. } => "subscribe",
             Self::Stream { .. } => "stream",
+            Self::ThreeCopies => "three-copies",
             Self::ByRole(it) => it.template.name(),
         }
     }
@@ -106,6 +110,7 @@ impl Extended {
             | Self::BootImage { node } => vec![node],
             Self::Clone { node, onto } => vec![node, onto],
             Self::Subscribe { nodes, .. } => nodes.unwrap_or_default(),
+            Self::ThreeCopies => Vec::new(),
             Self::ByRole(it) => {
                 it.template.boards().into_iter().filter(|it| *it < BOARDS_MAX).collect()
             }
@@ -165,10 +170,12 @@ mod tests {
             Extended::Clone { node: 1, onto: 2 },
             Extended::Subscribe { nodes: Some(vec![1]), topic: "a".into() },
             Extended::Stream { node: 1, topic: "a".into(), ms: 9, burst: None, bytes: Some(8) },
+            Extended::ThreeCopies,
         ];
         assert_eq!(faults.clone().map(Extended::name), Extended::NAMES);
         for fault in faults.map(Fault::from) {
-            assert_eq!((fault.sort(), fault.service(), fault.boards()[0]), (Sort::Deed, None, 1));
+            assert_eq!((fault.sort(), fault.service()), (Sort::Deed, None));
+            assert!(fault.boards().first().is_none_or(|board| *board == 1));
             let tag = format!("do = \"{}\"", fault.name());
             let mut plan = Plan::calm(0, 3, 2 * SECOND);
             plan.late.insert(2);

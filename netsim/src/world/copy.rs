@@ -215,8 +215,11 @@ impl World {
         self.wake(board, Wake::Input(Box::new(input)));
     }
 
-    pub(super) fn serve(&mut self, board: BoardIndex, instance: Instance, to: Vec<NodeId>) {
-        let host = &mut self.board(board).host;
+    pub(super) fn serve(&mut self, board: BoardIndex, instance: Instance, mut to: Vec<NodeId>) {
+        let state = self.board(board);
+        let follower = state.node.as_ref().and_then(|node| node.served_follower(&instance));
+        to.extend(follower.filter(|it| !to.contains(it)));
+        let host = &mut state.host;
         if to.is_empty() {
             host.store.stop_serving(&instance);
         }

@@ -2,7 +2,7 @@
 
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::id::{NodeId, OpId};
-use hedgerow_core::interface::io::Command;
+use hedgerow_core::interface::io::{Command, Input};
 use hedgerow_core::interface::power::PowerEvent;
 
 use super::World;
@@ -79,6 +79,7 @@ impl World {
                 self.publish_burst(number);
                 false
             }
+            Extended::ThreeCopies => true,
             Extended::ByRole(_) => unreachable!("the roles are resolved"),
         }
     }
@@ -92,6 +93,7 @@ impl World {
             | Extended::TakeImage { .. }
             | Extended::Subscribe { .. }
             | Extended::Stream { .. }
+            | Extended::ThreeCopies
             | Extended::ByRole(_) => {}
             Extended::BootImage { node } => self.switch_on_if_wanted(node),
             Extended::Clone { onto, .. } => {

@@ -306,6 +306,7 @@ impl World {
             _ => None,
         });
         let mut spec = service.spec();
+        self.add_third_copy(&mut spec);
         if let Some((number, (fails, reserve))) = (2..).zip(updates).last() {
             Release { number, fails }.put_into(&mut spec);
             let reserve = reserve.unwrap_or(service.placing.reserve_mib);

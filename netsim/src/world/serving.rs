@@ -250,6 +250,7 @@ impl World {
             if !row.ready || !holds || row.fill.is_some() {
                 return Err(format!("the standby of {name}, n{}, is not ready", standby.index));
             }
+            self.check_followed(evidence, row)?;
         }
         Ok(())
     }
@@ -268,7 +269,7 @@ impl World {
 
     /// Boards that are up and surely have the capacity to be the standby of this row. Constraints are not evaluated, so
     /// a service with constraints gets no boards.
-    fn with_capacity<'a>(
+    pub(super) fn with_capacity<'a>(
         &'a self,
         evidence: &'a Evidence,
         row: &'a Row,

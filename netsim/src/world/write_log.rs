@@ -243,8 +243,10 @@ impl World {
         let state = self.board(board);
         let from = (board, state.process);
         let targets = state.host.serves.get(instance).cloned().unwrap_or_default();
+        let follower = state.node.as_ref().and_then(|node| node.served_follower(instance));
         let Some(Feed { server, sender, run, now }) = self.feed(board, instance) else { return };
         let Sender { epoch, ref mut ledger, ref mut busy, .. } = *sender;
+        ledger.follower = follower;
         let former = ledger.receipts.keys().copied().filter(|it| !targets.contains(it));
         Vec::from_iter(former).into_iter().for_each(|it| ledger.on_receipt(it, None, now));
         busy.retain(|it| targets.contains(it));

@@ -8,7 +8,7 @@ use hedgerow_netsim::exam::mutants;
 use crate::repository::root;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 13] = [
+const PAGES: [&str; 14] = [
     "design/membership",
     "design/topics",
     "design/authority",
@@ -17,6 +17,7 @@ const PAGES: [&str; 13] = [
     "design/scaling",
     "design/copies",
     "design/fsync",
+    "design/followers",
     "design/jobs",
     "design/power",
     "design/security",

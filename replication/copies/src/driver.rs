@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
-use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::interface::io::{Input, NotFetched, STATES_KEPT_MAX, Transferred};
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -30,7 +30,7 @@ use crate::log::inbox::Inboxes;
 use crate::messages::WireError;
 use crate::queue::{Queue, StoreWorkers};
 use crate::scans::Freezer;
-use crate::serve::Server;
+use crate::serve::{Receivers, Server};
 use crate::state::ckpt;
 use crate::storage::capture::capture_as;
 use crate::superseded::Superseded;
@@ -184,7 +184,9 @@ impl Copies {
     }
 
     /// From now on, exactly these boards may fetch this instance's states here.
-    pub fn serve(&mut self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+    pub fn serve(&mut self, instance: Instance, targets: &[NodeId], follower: Option<NodeId>) {
+        let follower = follower.filter(|it| !targets.contains(it));
+        let to = Receivers { all: targets.iter().copied().chain(follower).collect(), follower };
         self.feeds.serve(&instance, &to);
         self.server.allow(instance, to);
     }

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{COPIES_MAX, Input};
+use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::pace::Pace;
@@ -46,6 +46,8 @@ use crate::worker::StoreWorker;
 
 /// Transfers that are packed or sent at the same time; others wait.
 pub(crate) const SERVED_MAX: usize = 8;
+/// The same for followers.
+const FOLLOWERS_SERVED_MAX: usize = 2;
 /// How long a stream may wait for the next request.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The interval of keep-alive messages while a transfer is packed.
@@ -106,17 +108,27 @@ impl PackError {
     }
 }
 
+/// The boards that get the states and the log of an instance.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Receivers {
+    pub(crate) all: Vec<NodeId>,
+    /// The one among them for which nothing waits.
+    pub(crate) follower: Option<NodeId>,
+}
+
 /// The state that all these tasks share.
 #[derive(Debug)]
 pub(crate) struct Server {
     store_workers: StoreWorkers,
     /// The boards that may fetch each instance.
-    served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
+    served: Mutex<BTreeMap<Instance, Receivers>>,
     /// For each instance, one state with a given id, and the boards that may fetch it in any case.
     offered: Mutex<BTreeMap<Instance, (CheckpointId, Vec<NodeId>)>>,
     /// The last transfer of each instance to each of those boards.
     transfers: Mutex<BTreeMap<(Instance, NodeId), Transfer>>,
     slots: Semaphore,
+    /// Slow transfers to followers must not take the slots of the standbys.
+    follower_slots: Semaphore,
     links: Links,
     inputs: mpsc::Sender<Input>,
     pub(crate) compression: Compression,
@@ -138,6 +150,7 @@ impl Server {
             offered: Mutex::default(),
             transfers: Mutex::default(),
             slots,
+            follower_slots: Semaphore::new(FOLLOWERS_SERVED_MAX),
             links: Links::default(),
             inputs,
             compression: Compression::new(),
@@ -145,16 +158,16 @@ impl Server {
     }
 
     /// From now on, exactly these boards may fetch that instance.
-    pub(crate) fn allow(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
-        self.compression.set_feeds(&instance, &to);
-        self.transfers().retain(|(of, peer), _| *of != instance || to.contains(peer));
-        if to.is_empty()
+    pub(crate) fn allow(&self, instance: Instance, to: Receivers) {
+        self.compression.set_feeds(&instance, &to.all);
+        self.transfers().retain(|(of, peer), _| *of != instance || to.all.contains(peer));
+        if to.all.is_empty()
             && let Some(queue) = self.store_workers.known(&instance)
         {
             queue.put(|worker| worker.storage.manifests.index = Index::default());
         }
         let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
-        match to.is_empty() {
+        match to.all.is_empty() {
             true => drop(served.remove(&instance)),
             false => drop(served.insert(instance, to)),
         }
@@ -186,8 +199,14 @@ impl Server {
     fn may_fetch(&self, Want { instance, id, .. }: &Want, peer: &NodeId) -> bool {
         let offered = self.offered.lock().unwrap_or_else(PoisonError::into_inner);
         let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
-        served.get(instance).is_some_and(|to| to.contains(peer))
+        served.get(instance).is_some_and(|to| to.all.contains(peer))
             || offered.get(instance).is_some_and(|(state, to)| state == id && to.contains(peer))
+    }
+
+    fn slots_for(&self, instance: &Instance, peer: NodeId) -> &Semaphore {
+        let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_follower = served.get(instance).is_some_and(|to| to.follower == Some(peer));
+        if is_follower { &self.follower_slots } else { &self.slots }
     }
 
     /// Answers one request after another until the peer closes the stream. `ip` is its address, unless it is relayed.
@@ -256,7 +275,7 @@ impl Server {
         if !self.may_fetch(want, &peer) {
             return Err(Refusal::NotAllowed);
         }
-        let _slot = self.slots.acquire().await?;
+        let _slot = self.slots_for(&want.instance, peer).acquire().await?;
         let Some(queue) = self.store_workers.known(&want.instance) else {
             return Err(Refusal::NoStates);
         };

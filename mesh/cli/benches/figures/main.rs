@@ -13,6 +13,7 @@ mod balancer;
 mod client;
 mod crowd;
 mod floating;
+mod followers;
 mod forwarding;
 mod gateway;
 mod large;
@@ -27,12 +28,14 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 24] = [
+const MEASUREMENTS: [(&str, fn()); 26] = [
     ("backup", backup::versus_restic),
     ("offsite", backup::offsite),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
     ("floating", floating::versus_keepalived),
+    ("follower-large", followers::large),
+    ("follower-slow", followers::slow),
     ("forwarding", forwarding::versus_docker),
     ("rolling", rolling::agents),
     ("sick-cards", sick_cards::faults),

@@ -1,17 +1,15 @@
-//! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
+//! Maintenance by an operator: `drain`, `undrain`, `forget` and `checkpoint`.
 
-use hedgerow::control::schema::{BoardState, ExtendedNodeView, NodeView, Status};
-use hedgerow::orders::Error;
-use hedgerow_core::base::bounded::List;
+use hedgerow::control::schema::{BoardState, NodeView, Status};
 use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::service::order::Action;
 use hedgerow_core::state::holdings::PINNED_MAX;
 
 use crate::base::context::Context;
-use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::exit::{Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::{Done, OrderResult};
-use crate::operations::{board_lookup, scheduled, states};
+use crate::operations::{board_lookup, scheduled};
 
 /// Drains a board, so that it hosts no service and does not vote. With `drained` false, undoes that.
 ///
@@ -133,106 +131,4 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<O
             .hint("; `{}` lists the states that boards keep", &format!("states {}", done.object))
     );
     Ok(OrderResult { value: done, sentence })
-}
-
-/// Continues after boards are gone permanently: with one service on the board `from`, or with the whole mesh on
-/// this board.
-///
-/// # Errors
-/// As for [`checkpoint`]; or there is nothing to recover.
-pub(crate) async fn recover(
-    context: &Context,
-    service: Option<&ShortName>,
-    from: Option<&str>,
-    dead: &[String],
-    force: bool,
-) -> Outcome<OrderResult<Done>> {
-    let age = match service.zip(from) {
-        Some((service, board)) => age_of_copy(context, service, board).await,
-        None => None,
-    };
-    if !force {
-        let message = "a recovery may lose changes that only the missing boards have, and if these \
-                       boards are still running, a service may run twice. If you are sure that they \
-                       are switched off or gone permanently, repeat the command with --force";
-        let message = age.map_or_else(|| message.to_owned(), |age| format!("{message}. {age}"));
-        return Err(Failure::new(Exit::Usage, "not-forced", message));
-    }
-    age.iter().for_each(|age| context.note(age));
-
-    let (object, risk) = match (service, from) {
-        (Some(service), Some(from)) => {
-            let from = board_lookup::board(context, from).await?.node;
-            context.orders().order(Action::Recover { service: service.to_name(), from }).await?;
-            (service.to_string(), "")
-        }
-        (Some(service), None) => {
-            let message = format!(
-                "name the board that is to run {service} with --from; `{}` on each board lists the \
-                 states that it has",
-                context.command(&format!("why {service}"))
-            );
-            return Err(Failure::new(Exit::Usage, "no-source", message));
-        }
-        (None, _) => {
-            recover_mesh(context, dead).await?;
-            let risk = "\nServices continue without what the missing boards have written since the last contact. That is \
-                        set aside when they return. If one of them still runs, services run twice: switch it off.";
-            ("the mesh".to_owned(), risk)
-        }
-    };
-    let done = Done { done: "recovered".to_owned(), object };
-    let sentence = format!(
-        "{} is recovered by force. It may take ten seconds until everything runs again{}.{risk}",
-        done.object,
-        context.hint("; `{}` shows it", "status")
-    );
-    Ok(OrderResult { value: done, sentence })
-}
-
-/// A sentence about the newest state of a service on a board. None: that board names none.
-async fn age_of_copy(context: &Context, service: &ShortName, board: &str) -> Option<String> {
-    let board = board_lookup::board(context, board).await.ok()?;
-    let listed = states::ask(context, service).await.ok()?.base.states;
-    let newest = listed
-        .iter()
-        .filter(|state| state.node == board.node)
-        .filter_map(|state| state.at)
-        .max()?;
-
-    Some(format!(
-        "The newest state of {service} on {} is of {}. It may lack all later writes. With the write log, \
-         the service keeps those that this board has.",
-        board.name,
-        states::local(newest)
-    ))
-}
-
-/// Lets this board decide alone.
-async fn recover_mesh(context: &Context, dead: &[String]) -> Outcome {
-    let mut gone: Vec<NodeId> = Vec::new();
-    for board in dead {
-        gone.push(board_lookup::board(context, board).await?.node);
-    }
-    let status: Status = context.client().get("/v1/status").await?;
-    if context.is_client() {
-        context.note(&format!("The entry board {} decides alone at first.", status.name));
-    }
-    let action = Action::RecoverMesh {
-        dead: List::capped(gone),
-        begins: status.recoveries + 1,
-        alone: Some(status.node),
-    };
-    let members: Vec<ExtendedNodeView> = context.client().get("/v1/nodes").await?;
-    let boards =
-        members.iter().filter(|it| it.base.board_state() != BoardState::Left && !it.witness);
-    let is_pair = boards.count() == 2;
-    // A token of the API must not get the rights of the folder's owner.
-    let is_owner = context.is_command_line() && !context.is_client();
-    match context.orders().order(action.clone()).await {
-        Err(Error::NoOperator { .. }) if is_pair && is_owner => {
-            Ok(context.orders().order_as_survivor(action).await?)
-        }
-        result => Ok(result?),
-    }
 }

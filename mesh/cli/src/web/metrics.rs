@@ -43,12 +43,13 @@ const OF_BOARDS: [Row; 16] = [
     ("disk_latency", "disk_latency_seconds", "The time that the slowest disk needs for a request."),
     ("disk_errors", "disk_errors_total", "The I/O errors since the agent started."),
 ];
-const OF_PROGRAMS: [Row; 5] = [
+const OF_PROGRAMS: [Row; 6] = [
     ("cpu", "cpu_cores", "The cores in use."),
     ("memory", "memory_bytes", "The memory in use."),
     ("restarts", "restarts_total", "How often it was started again."),
     ("pauses", "pauses_total", "How often it was paused for lack of a lease."),
     ("copy_age", "copy_age_seconds", "The age of the newest copy on another board."),
+    ("follower_lag", "follower_lag_seconds", "How far the third copy is behind."),
 ];
 
 pub(super) fn routes() -> ApiRouter<Context> {

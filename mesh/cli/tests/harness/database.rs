@@ -59,11 +59,18 @@ pub(crate) struct Cluster {
     _registries: Vec<Running>,
     pub(crate) mesh: WeakMesh,
     pub(crate) dir: TempDir,
+    /// The keys of `x-hedgerow` in the next compose files.
+    pub(crate) extensions: &'static str,
 }
 
 impl Cluster {
     pub(crate) fn new() -> Option<Self> {
-        let mut mesh = WeakMesh::new(HEDGEROW, &[Hardware::default(); 3])?;
+        Self::with(Hardware::default(), |_| ())
+    }
+
+    /// `prepare` gets the boards before their mesh is formed.
+    pub(crate) fn with(hardware: Hardware, prepare: impl FnOnce(&WeakMesh)) -> Option<Self> {
+        let mut mesh = WeakMesh::new(HEDGEROW, &[hardware; 3])?;
         hedgerow_files::check().inspect_err(|reason| skip(reason)).ok()?;
         let tools = "runc nft docker-registry umoci skopeo busybox curl sqlite3";
         has_programs(&Vec::from_iter(tools.split(' '))).then_some(())?;
@@ -71,8 +78,9 @@ impl Cluster {
         let registries = start_registries(&mesh.lan, dir.path());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         mesh.lan.shell(0, &format!("{script} {}/tools {IMAGE} sqlite3", dir.path().display()));
+        prepare(&mesh);
         mesh.start(&[]);
-        Some(Self { _registries: registries, mesh, dir })
+        Some(Self { _registries: registries, mesh, dir, extensions: "" })
     }
 
     /// Runs a compose file with one container, which has these `keys`.
@@ -81,7 +89,8 @@ impl Cluster {
         let file = folder.join("compose.yaml");
         let text = format!(
             "services: {{ main: {{ restart: unless-stopped, stop_grace_period: 1s, {keys} }} }}\n\
-             volumes: {{ data: }}"
+             volumes: {{ data: }}\nx-hedgerow: {{ {} }}",
+            self.extensions
         );
         fs::create_dir_all(&folder).and_then(|()| fs::write(&file, text)).unwrap();
         let mut command = self.mesh.boards[0].command(&["-o", "json", "run"]);

@@ -38,6 +38,7 @@ mod federation;
 mod firewalls;
 mod floating;
 mod folders;
+mod followers;
 mod forget;
 mod health;
 mod http;

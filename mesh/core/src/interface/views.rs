@@ -9,7 +9,7 @@ mod states;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::extended::ExtendedNodeView;
+pub use self::extended::{ExtendedNodeView, FollowerView};
 use self::states::one_of_names;
 pub use self::states::{BoardRole, BoardState, FsyncState, LinkState, ServiceState};
 use crate::base::id::{Digest16, MeshId, NodeId};

@@ -13,13 +13,14 @@ use crate::service::spec::{Fsync, ServiceSpec};
 use crate::state::table::Row;
 
 impl Node {
-    /// Whether this board accepts the log of an instance from `from`. This board must be the standby or the future
-    /// standby (`fill`) in that epoch, and `from` must be the active.
+    /// Whether this board accepts the log of an instance from `from`. This board must be the standby, the future
+    /// standby (`fill`) or the follower in that epoch, and `from` must be the active.
     pub fn takes_log(&self, instance: &Instance, epoch: Epoch, from: NodeId) -> bool {
-        let me = Some(self.me.id());
         let row = self.directory.newest().and_then(|newest| newest.table.row(instance));
         row.filter(|_| !self.holdings.is_locked(instance)).is_some_and(|row| {
-            row.epoch == epoch && row.active == from && (row.standby == me || row.fill == me)
+            row.epoch == epoch
+                && row.active == from
+                && self.holders(row)[1..].contains(&self.me.id())
         })
     }
 

@@ -5,7 +5,6 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::OpenError;
 use crate::service::order::SignedOrder;
-use crate::state::table::Row;
 use crate::trust::remote::{Challenge, RequestError, ServiceTask, SignedRequest, Task, Verb};
 use crate::trust::secrets::SecretsKey;
 use crate::trust::ticket::Revoked;
@@ -61,7 +60,7 @@ impl Node {
             Verb::DescribePaths => {
                 table.and_then(|it| it.find(&task.service)).is_some_and(|row| row.active == from)
             }
-            Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
+            Verb::GetRevisions => rows.iter().any(|row| self.holders(row).contains(&from)),
             _ => false,
         };
         (is_allowed || self.is_reader(from, task)).then_some(()).ok_or(RequestError::NotForMembers)

@@ -580,7 +580,7 @@ impl Node {
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.
     pub fn containers(&self) -> Option<Vec<String>> {
         let me = self.me.id();
-        let has_role = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
+        let has_role = |row: &&Row| self.holders(row).contains(&me);
         // The list would be incomplete before a master has sent a table. During a trial, the list would lack the old
         // version.
         let table = &self.directory.newest().filter(|_| !self.failover.may_revert())?.table;

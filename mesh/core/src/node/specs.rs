@@ -39,7 +39,7 @@ fn may_have_spec(
         both.is_some_and(|(one, other)| are_neighbours(one, other))
     };
     let allows = |table: &Table| {
-        let mut own = table.rows.iter().filter(|row| row.boards().any(|it| it == *node));
+        let mut own = table.rows.iter().filter(|row| table.holders(row).any(|it| it == *node));
         let is_named = || table.rows.iter().any(|row| row.spec == *hash);
         table.electorate().contains(node)
             || own.any(|row| row.spec == *hash || (is_neighbour(row) && is_named()))

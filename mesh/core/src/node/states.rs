@@ -16,7 +16,7 @@ use crate::interface::reason::CommandError;
 use crate::interface::views::BoardRole;
 use crate::service::order::Instance;
 use crate::state::holdings::Holdings;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::CheckpointId;
 use crate::trust::record::Name;
 use crate::wire::copies::{AskStates, KeptState, States};
 
@@ -134,7 +134,7 @@ impl Node {
     ) {
         let instance = self.directory.instance_named(&service);
         let here = stored_states(&self.holdings, &instance);
-        let holders = self.rows().get(&instance).map(|row| holders(row));
+        let holders = self.rows().get(&instance).map(|row| self.holders(row));
         let error = match &holders {
             None if here.is_empty() => CommandError::NoService(instance.service.to_string()),
             _ if self.questions.open.len() >= OPEN_MAX => CommandError::Busy,
@@ -171,7 +171,8 @@ impl Node {
         let mut done = Vec::new();
         let mut messages = Vec::new();
         for (number, question) in &self.questions.open {
-            let holders = rows.get(&question.instance).map(|row| holders(row)).unwrap_or_default();
+            let holders =
+                rows.get(&question.instance).map(|row| self.holders(row)).unwrap_or_default();
             let counts = |node| now < question.others_until || holders.contains(node);
             let waits = question.asked.iter().any(|node| counts(node) && self.members.is_up(node));
             if !waits || now >= question.until {
@@ -249,7 +250,7 @@ impl Node {
             role: role(node).name().to_owned(),
             pinned: state.pinned,
         });
-        let holders = row.map(|row| holders(row)).unwrap_or_default();
+        let holders = row.map(|row| self.holders(row)).unwrap_or_default();
         let silent = holders.iter().filter(|node| question.asked.contains(node));
         StatesView {
             service: question.instance.service.to_string(),
@@ -257,11 +258,6 @@ impl Node {
             silent: silent.map(|node| self.name_of(node)).collect(),
         }
     }
-}
-
-/// The boards that should have states of an instance.
-fn holders(row: &Row) -> Vec<NodeId> {
-    [Some(row.active), row.standby, row.fill].into_iter().flatten().collect()
 }
 
 /// The states in this board's store, newest first.

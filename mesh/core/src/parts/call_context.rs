@@ -12,6 +12,7 @@ use crate::interface::effects::Effects;
 use crate::interface::health::HealthFault;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
+use crate::policy::followers::Followers;
 use crate::policy::placement::meets_conditions;
 use crate::policy::protection::Protection;
 use crate::service::order::Instance;
@@ -147,6 +148,20 @@ impl CallContext<'_> {
     pub(crate) fn seems_deaf(&self, row: &Row, lease: Duration) -> bool {
         let down = self.members.get(&row.active).filter(|it| it.standing == Liveness::Down);
         row.ready && down.is_some_and(|it| self.now.since(it.since) < lease * DEAF_LEASES)
+    }
+
+    /// The follower of a row, by the newest table.
+    pub(crate) fn follower(&self, row: &Row) -> Option<NodeId> {
+        self.table()?.follower(row)
+    }
+
+    /// Whether a board has a role in a row, or is its follower.
+    pub(crate) fn is_holder(&self, row: &Row, node: NodeId) -> bool {
+        row.boards().chain(self.follower(row)).any(|board| board == node)
+    }
+
+    pub(crate) fn followers(&self) -> Followers<'_> {
+        Followers { members: self.members, specs: self.specs, now: self.now }
     }
 
     /// Decides which instances are protected.

@@ -1,7 +1,7 @@
 //! Copies: which board holds which state of an instance, and what to fetch.
 //!
 //! The active captures its state repeatedly. It offers each capture to its *targets*: the standby, and the future
-//! standby (`Row::fill`) if there is one. A target fetches the state, makes it durable, and only then answers `Stored`.
+//! standby (`Row::fill`) if there is one. A follower gets the same offers. A target fetches the state, makes it durable, and only then answers `Stored`.
 //! A takeover starts from a stored state; the mesh ignores all other states. The driver transfers and verifies the
 //! bytes, which never pass through the node.
 //!

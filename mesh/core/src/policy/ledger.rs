@@ -57,6 +57,9 @@ const ENTRIES_MAX: usize = 4096;
 pub struct Ledger {
     /// The boards that an fsync waits for.
     pub need: FsyncNeed,
+    /// The board that gets the log, and for which nothing waits (rule `follower-delays-nothing`).
+    #[doc(hidden)]
+    pub follower: Option<NodeId>,
     /// The free space on the disk of the log, when the open segment was new.
     pub free_bytes: u64,
     /// None while no file server is connected.
@@ -132,6 +135,8 @@ struct Server {
     waiting: VecDeque<Waiting>,
     /// Ends of the log that some board lacks, each with the time of its oldest change.
     unconfirmed: VecDeque<(Position, Time)>,
+    /// The times of the changes before this position are unknown. A follower that was away may lack them.
+    undated: Option<Position>,
 }
 
 /// Bulk data is left out of the rest of a segment. No receipt can pass it, except that for a later state.
@@ -206,7 +211,8 @@ impl Ledger {
 
         if let (Some(server), Some(least)) = (&mut self.server, self.receipts.values().min()) {
             let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
-            server.unconfirmed.drain(..confirmed);
+            let newest = server.unconfirmed.drain(..confirmed).next_back();
+            server.undated = server.undated.max(newest.map(|(end, _)| end));
         }
     }
 
@@ -246,7 +252,7 @@ impl Ledger {
         }
     }
 
-    /// Gives each board that must still join its lag to join. The lag of a ready standby, and any lag with local fsyncs,
+    /// Gives each board that must still join its lag to join. The lag of a ready standby or a follower, and any lag with local fsyncs,
     /// stays true: it tells what a takeover loses.
     pub fn adjust_lags(&self, instance: &Instance, report: &mut LogReport, node: &Node, now: Time) {
         // A service that keeps running in isolation has local fsyncs.
@@ -258,7 +264,8 @@ impl Ledger {
 
         report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
             let is_ready = row.ready && row.standby == Some(board);
-            (board, if is_ready { ms } else { self.lag_to_join(&board, ms, now) })
+            let stays_true = is_ready || self.is_follower(&board);
+            (board, if stays_true { ms } else { self.lag_to_join(&board, ms, now) })
         }));
     }
 
@@ -348,8 +355,43 @@ impl Ledger {
 
     /// The oldest segment that one of these boards may ask for. None if that is unknown.
     pub fn oldest_needed(&self, targets: &[NodeId]) -> Option<CheckpointId> {
-        let mut receipts = targets.iter().map(|target| self.receipts.get(target));
+        let mut receipts = self.awaited_receipts(targets);
         receipts.try_fold(self.end()?.state, |oldest, receipt| Some(oldest.min(receipt?.state)))
+    }
+
+    /// None of these boards asks for records before this position. None if that is unknown.
+    #[doc(hidden)]
+    pub fn confirmed_by(&self, targets: &[NodeId]) -> Option<Position> {
+        // A state that was made without a cut says nothing about the log.
+        self.awaited_receipts(targets).min().flatten().min(self.end())
+    }
+
+    /// No records are kept for a follower without a stream. It continues from a newer state.
+    fn awaited_receipts(&self, targets: &[NodeId]) -> impl Iterator<Item = Option<Position>> {
+        let receipts = targets.iter().map(|board| (board, self.receipts.get(board).copied()));
+        let awaited = receipts.filter(|(board, has)| has.is_some() || !self.is_follower(board));
+        awaited.map(|(_, has)| has)
+    }
+
+    fn is_follower(&self, board: &NodeId) -> bool {
+        self.follower == Some(*board)
+    }
+
+    /// Whether the log continues for a board only after a new state. Records that all targets had confirmed are freed. A
+    /// new target lacks them, as does one with a damaged log.
+    fn lacks_state(&self, server: &Server, board: &NodeId) -> bool {
+        let is_ahead = self.receipts.get(board).is_some_and(|has| has.state > server.cut);
+        let lacks_open_segment = self.stuck.get(board).is_some_and(|at| at.state == server.cut);
+        is_ahead || (lacks_open_segment && !self.is_behind_bypass(board))
+    }
+
+    /// Whether the follower needs a new state, and the open segment is too young for that. A link that fails again and
+    /// again must not cause a capture each time. The report then changes without an event.
+    #[doc(hidden)]
+    pub fn follower_waits_for_age(&self, now: Time) -> bool {
+        self.server.as_ref().zip(self.follower).is_some_and(|(server, follower)| {
+            self.lacks_state(server, &follower) && now.since(server.cut_at) < SEGMENT_AGE_MIN
+        })
     }
 
     /// The report for the node.
@@ -360,32 +402,36 @@ impl Ledger {
         let follows = |(board, has): &(&NodeId, &Position)| {
             server.end.is_some() && !self.is_stuck(server, board, **has, now) && !is_ahead(has)
         };
-        let followers = self.receipts.iter().filter(follows);
-        let lag_ms = |board, has| server.lag_ms(self.position_for_lag(server, board, has), now);
-        let behind = List::capped(followers.map(|(board, has)| (*board, lag_ms(board, *has))));
+        // The list has two places. While both are taken by targets, the states tell the lag of the follower.
+        let mut following = Vec::from_iter(self.receipts.iter().filter(follows));
+        following.sort_by_key(|(board, _)| self.is_follower(board));
+        let lags = following.iter().map(|(board, _)| (**board, self.lag_ms(server, board, now)));
+        let behind = List::capped(lags);
 
-        // Records that all targets had confirmed are freed. A new target lacks them, as does one with a damaged log.
-        let lacks_open_segment = |(board, at): (&NodeId, &Position)| {
-            at.state == server.cut && !self.is_behind_bypass(board)
-        };
+        let must_wait =
+            |board: &NodeId| self.is_follower(board) && self.follower_waits_for_age(now);
+        let mut boards = self.receipts.keys().chain(self.stuck.keys());
 
         // Only a new state continues a broken log, and it bounds the replay at a takeover.
         let wants_state = server.end.is_none_or(|end| self.is_long(end, now))
             || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
             || self.due_bypass(now).is_some()
-            || self.receipts.values().any(is_ahead)
-            || self.stuck.iter().any(lacks_open_segment);
+            || boards.any(|board| self.lacks_state(server, board) && !must_wait(board));
 
         let stalled_since = server.waiting.front().map(|fsync| self.stalled_since(fsync, now));
         let waits_ms = stalled_since.map_or(0, |since| age_ms(since, now));
         LogReport { wants_state, waits_ms, behind, off: false }
     }
 
-    /// A small lag tells the node that a board has the fsyncs which did not wait for it. So records without a sync count
-    /// only if the receipt covers all answered fsyncs.
-    fn position_for_lag(&self, server: &Server, board: &NodeId, receipt: Position) -> Position {
-        let has_answered_fsyncs = Some(receipt) >= server.answered;
-        self.written_by(board).filter(|_| has_answered_fsyncs).unwrap_or(receipt)
+    /// The age of the oldest change that a board lacks. `u32::MAX`: it is unknown.
+    fn lag_ms(&self, server: &Server, board: &NodeId, now: Time) -> u32 {
+        // A small lag tells the node that a board has the fsyncs which did not wait for it. So records without a sync count
+        // only if the receipt covers all answered fsyncs.
+        let receipt = self.receipts.get(board).copied();
+        let has = self.written_by(board).filter(|_| receipt >= server.answered).or(receipt);
+
+        let is_dated = |has: &Position| Some(*has) >= server.undated || !self.is_follower(board);
+        has.filter(is_dated).map_or(u32::MAX, |has| server.lag_ms(has, now))
     }
 
     /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
@@ -418,7 +464,8 @@ impl Ledger {
     fn is_long(&self, end: Position, now: Time) -> bool {
         let lags = |has: &Position| has.state < end.state || has.offset + LAG_BYTES < end.offset;
         let burst = BURST_BYTES_MAX.min(self.free_bytes / BURST_DISK_DIVISOR);
-        let may_wait = self.waits_for_age(now) || self.receipts.values().any(lags);
+        let mut targets = self.receipts.iter().filter(|(board, _)| !self.is_follower(board));
+        let may_wait = self.waits_for_age(now) || targets.any(|(_, has)| lags(has));
         end.offset > SEGMENT_BYTES && (end.offset > burst || !may_wait)
     }
 
@@ -487,7 +534,7 @@ impl Server {
 
         if self.covered.is_none() {
             // An earlier agent may have answered fsyncs up to here.
-            (self.covered, self.answered) = (Some(end), Some(end));
+            (self.covered, self.answered, self.undated) = (Some(end), Some(end), Some(end));
         }
 
         // The changes that were in no log are in the state at which this segment begins.

@@ -12,12 +12,13 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::fitness::Requirements;
-pub(crate) use self::fitness::meets_conditions;
+pub(crate) use self::fitness::{can_follow, meets_conditions};
 pub use self::legacy::{choose_active, choose_standby};
 use self::refusals::{Refusal, Refusals};
 use super::capacity::{Capacity, Load, Loads};
 use super::paths::{is_metered, is_relayed};
 use super::protection::{Protection, formats_fit};
+use super::sites::{are_apart, site};
 use crate::base::id::NodeId;
 use crate::service::order::Instance;
 use crate::service::placement::Need;
@@ -28,9 +29,6 @@ use crate::state::specs::Specs;
 use crate::state::table::{Row, Table};
 use crate::trust::record::{Class, Name};
 use crate::wire::{WIRE_LOG, WIRE_PLACES};
-
-/// Boards with the same value of this label are near each other.
-const SITE_LABEL: &str = "site";
 
 /// Why no board fits.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,6 +67,8 @@ pub(crate) enum Spare {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
     pub(super) is_metered: bool,
+    /// Only for an instance with a follower: whether its standby would have to be at another site.
+    pub(super) is_alone_at_site: bool,
     /// Whether another service uses one of the instance's fixed ports on the board.
     pub(super) has_port_taken: bool,
     /// The number of other instances of the same service on the board.
@@ -208,14 +208,21 @@ impl<'a> Placer<'a> {
             choice.skipped.extend(self.members.below(WIRE_LOG).map(|it| it.record.node));
         }
         let avoids_master = !voters_support(self.members, self.table, &row.active);
+        // A ready row without a standby is a trial of all boards, in which the present standby must be able to win.
+        let is_needed = row.standby.is_some() || !row.ready;
+        let follower = self.table.named_follower(row).filter(|_| is_needed);
         let rank = |node: &NodeId, member: &Member| {
             let rank = choice.rank(node, member, self.loads.after_death(node, &row.active));
             let is_master = *node == self.master;
             let path = (
                 spec.state.is_some() && !self.protection().reads_data(row, node),
+                // Each fsync waits for the standby, so the third copy is the one at another site.
+                spec.wants_follower() && are_apart(self.members, [&row.active, node]),
                 rank.is_metered,
                 is_master && avoids_master,
                 is_relayed(self.members, [&row.active, node]),
+                // The follower needs only the difference.
+                follower.is_some_and(|follower| follower != *node),
             );
             let standing_by =
                 self.loads.inherited(node).map(|(_, load)| load.instances).sum::<u64>();
@@ -387,16 +394,17 @@ impl<'a> Choice<'a> {
 
     fn rank(&self, node: &NodeId, member: &Member, load: Load) -> Rank {
         let members = self.placer.members;
-        let site = |node: &NodeId| {
-            let labels = &members.get(node)?.record.labels;
-            labels.iter().find(|(key, _)| **key == *SITE_LABEL).map(|(_, value)| value)
+        let own_site = site(members, node);
+        let is_same_site = |other: &NodeId| own_site.is_some() && site(members, other) == own_site;
+        let is_neighbour = |(other, it): (&NodeId, &Member)| {
+            other != node && !it.record.board.is_witness() && site(members, other) == own_site
         };
-        let is_same_site = |other: &NodeId| site(other).is_some() && site(other) == site(node);
         let distance = |other: &NodeId| {
             u8::from(other != node) + u8::from(other != node && !is_same_site(other))
         };
         Rank {
             is_metered: is_metered(members, node),
+            is_alone_at_site: self.spec.wants_follower() && !members.up().any(is_neighbour),
             has_port_taken: self.port_taken.contains(node),
             siblings: self.siblings.get(node).copied().unwrap_or_default(),
             distance: self.near.iter().map(distance).min().unwrap_or_default(),
@@ -473,7 +481,7 @@ fn full(member: &Member, load: Load, kept: Load) -> Option<Refusal> {
     Some(Refusal::Full { resource, missing, kept_mib: kept.memory_mib })
 }
 
-fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
+pub(super) fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(instance.service.as_bytes());
     hasher.update(&instance.ordinal.to_le_bytes());

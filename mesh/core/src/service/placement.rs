@@ -84,6 +84,10 @@ impl Constraint {
         self.is_equal && matches!(self.attribute, Attribute::Hostname | Attribute::Id)
     }
 
+    pub(crate) fn is_about_label(&self, label: &str) -> bool {
+        matches!(&self.attribute, Attribute::Label(key) if **key == *label)
+    }
+
     /// Whether this board meets the condition. As in Docker, the case of letters does not count.
     pub fn holds_for(&self, board: &NodeRecord) -> bool {
         let is = |value: &str| value.eq_ignore_ascii_case(&self.value);
@@ -263,6 +267,7 @@ impl ServiceSpec {
             Some(0) if self.fsync() == Some(Fsync::Strict) => {
                 Err(PlacementError::NeedsStandby("fsync = \"strict\""))
             }
+            Some(0) if self.wants_follower() => Err(PlacementError::NeedsStandby("copies = 3")),
             Some(0) if self.later.update_by_move => {
                 Err(PlacementError::NeedsStandby("update = \"move\""))
             }

@@ -32,6 +32,9 @@ const WAS_PINNED: Tag = Tag::optional(10);
 /// The mount point of the disk on which each board keeps the data of the service, as text.
 #[doc(hidden)]
 pub const DISK: Tag = Tag::optional(11);
+/// An empty extension: the file sets `replicate.copies` to 3.
+#[doc(hidden)]
+pub const THIRD_COPY: Tag = Tag::optional(12);
 /// The most words of a command line.
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
@@ -502,6 +505,12 @@ impl ServiceSpec {
     #[doc(hidden)]
     pub fn disk(&self) -> Option<&str> {
         core::str::from_utf8(self.later.extensions.get(DISK)?).ok()
+    }
+
+    /// Whether a third board is to get the data of each instance.
+    #[doc(hidden)]
+    pub fn wants_follower(&self) -> bool {
+        self.state.is_some() && self.later.extensions.get(THIRD_COPY).is_some()
     }
 
     /// Whether boards keep hourly and daily states unasked, as far as their free space allows.

@@ -17,6 +17,22 @@ pub(crate) struct CopyProgress {
     pub(crate) state_bytes: Option<u64>,
     /// The state that each target has yet to confirm.
     pub(crate) awaited: BTreeMap<NodeId, AwaitedState>,
+    pub(crate) follower: Option<FollowerProgress>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FollowerProgress {
+    pub(crate) node: NodeId,
+    /// When this board has begun to send it the data.
+    pub(crate) since: Time,
+    /// It has all that was written before this time.
+    pub(crate) until: Option<Time>,
+}
+
+impl FollowerProgress {
+    pub(crate) fn new(node: NodeId, since: Time) -> Self {
+        Self { node, since, until: None }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -175,7 +175,7 @@ impl Directory {
     /// Notes which boards this board's own table names.
     pub(crate) fn set_own_pair(&mut self, table: &Table) {
         let mut named = table.electorate();
-        named.extend(table.rows.iter().flat_map(Row::boards));
+        named.extend(table.rows.iter().flat_map(|row| table.holders(row)));
         self.own_pair = Vec::from_iter(named).try_into().ok();
     }
 

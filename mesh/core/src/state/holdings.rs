@@ -214,6 +214,28 @@ impl Holdings {
         Some(&mut self.entry(instance)?.progress)
     }
 
+    /// The follower has all that was written before `until`.
+    pub(crate) fn record_followed(&mut self, instance: &Instance, node: NodeId, until: Time) {
+        let progress = self.progress_mut(instance).and_then(|it| it.follower.as_mut());
+        if let Some(progress) = progress.filter(|it| it.node == node) {
+            progress.until = progress.until.max(Some(until));
+        }
+    }
+
+    /// Forgets what the follower has confirmed, if its newest state is older. It may have got another card.
+    pub(crate) fn check_follower(
+        &mut self,
+        instance: &Instance,
+        node: NodeId,
+        newest: CheckpointId,
+    ) {
+        let Some(holding) = self.instances.get_mut(instance) else { return };
+        if holding.confirmed.get(&node).is_some_and(|confirmed| *confirmed > newest) {
+            holding.confirmed.remove(&node);
+            holding.progress.follower.iter_mut().for_each(|progress| progress.until = None);
+        }
+    }
+
     /// A transfer to `node` is at work. That counts for all instances, because their transfers wait for each other.
     pub(crate) fn record_sending(&mut self, node: &NodeId, now: Time) {
         let awaited =
@@ -282,7 +304,8 @@ impl Holdings {
         if let Some(holding) = self.instances.get_mut(instance) {
             holding.confirmed.clear();
             holding.unable.clear();
-            holding.progress = CopyProgress::default();
+            let follower = holding.progress.follower;
+            holding.progress = CopyProgress { follower, ..CopyProgress::default() };
         }
     }
 

@@ -44,6 +44,8 @@ pub struct Hosting {
 pub struct HostedLog {
     /// The boards that an fsync needs.
     pub(crate) need: FsyncNeed,
+    /// Whether a process runs with a file server.
+    pub(crate) is_on: bool,
     /// Whether all targets follow the log, so that they need few states.
     pub(crate) is_followed: bool,
     /// Whether the log needs a new state.

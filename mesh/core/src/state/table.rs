@@ -309,7 +309,8 @@ impl Table {
     }
 
     /// The row that an operator means: the first one of a service, or an instance such as `web.2`.
-    pub(crate) fn find(&self, name: &str) -> Option<&Row> {
+    #[doc(hidden)]
+    pub fn find(&self, name: &str) -> Option<&Row> {
         self.rows_of(name).first().or_else(|| self.row(&Instance::with_ordinal(name)?))
     }
 

@@ -176,3 +176,7 @@ pub(crate) const WIRE_REPAIRS: u16 = 6;
 /// One of two boards may sign a forced recovery with its own key, also beside a witness.
 /// Below: a board refuses that order, so nobody gives it.
 pub(crate) const WIRE_SURVIVES_WITH_WITNESS: u16 = 6;
+
+/// A third board follows an instance.
+/// Below: a board is no follower. As master it names none, and as active it sends none the data.
+pub(crate) const WIRE_FOLLOWERS: u16 = 6;

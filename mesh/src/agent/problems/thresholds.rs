@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::views::FollowerView;
+
 use super::{MeshProblem, duration_text};
 use crate::telemetry::Readings;
 
@@ -57,6 +59,8 @@ pub(in crate::agent) struct LastCopy {
     /// The time since the standby was last known to have the current state. So it stays small while nothing is written.
     pub(in crate::agent) age: Duration,
     pub(in crate::agent) every: Duration,
+    /// The board with this copy. None: it is the standby.
+    pub(in crate::agent) follower: Option<FollowerView>,
 }
 
 /// The limits, and the values that have exceeded them.
@@ -151,15 +155,37 @@ impl Gauges {
             add("temperature", text, "check its cooling");
         }
         let Some(limit) = limits.copy_age.or(COPY_AGE_SECONDS) else { return };
-        for LastCopy { service, instance, age, every } in copies {
-            let late = age.saturating_sub(*every).as_secs_f64();
-            if exceeded("copy-old", instance, late, limit, limit / 2.0).is_some() {
-                let text = format!("its newest copy is {} old", duration_text(age.as_secs()));
-                let problem = MeshProblem::new("copy-old", service, text)
-                    .with_next(format!("`hedgerow why {instance}`"));
-                problems.push(MeshProblem { instances: vec![instance.clone()], ..problem });
+        for copy in copies {
+            let late = copy.age.saturating_sub(copy.every).as_secs_f64();
+            if exceeded(copy.code(), &copy.instance, late, limit, limit / 2.0).is_some() {
+                problems.push(copy.problem());
             }
         }
+    }
+}
+
+impl LastCopy {
+    fn code(&self) -> &'static str {
+        if self.follower.is_some() { "follower-behind" } else { "copy-old" }
+    }
+
+    fn problem(&self) -> MeshProblem {
+        let age = duration_text(self.age.as_secs());
+        let text = match &self.follower {
+            None => format!("its newest copy is {age} old"),
+            Some(FollowerView { board, lag_ms: Some(_), .. }) => {
+                format!("its follower {board} is {age} behind")
+            }
+            Some(FollowerView { board, .. }) => {
+                format!("its follower {board} has confirmed no complete copy for {age}")
+            }
+        };
+        let next = match &self.follower {
+            None => format!("`hedgerow why {}`", self.instance),
+            Some(follower) => format!("check the network and the disk of {}", follower.board),
+        };
+        let problem = MeshProblem::new(self.code(), &self.service, text).with_next(next);
+        MeshProblem { instances: vec![self.instance.clone()], ..problem }
     }
 }
 
@@ -204,6 +230,7 @@ mod tests {
             instance: name.to_owned(),
             age: Duration::from_secs(3000),
             every: Duration::from_secs(every),
+            follower: None,
         };
         gauges.measure(&Readings::default(), &[copy("db", 1), copy("wiki", 3600)], Instant::now());
         assert_eq!(gauges.problems.iter().map(|it| &*it.subject).collect::<Vec<_>>(), ["db"]);

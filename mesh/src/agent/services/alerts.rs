@@ -116,9 +116,11 @@ impl Client {
                     age: Duration::from_millis(view.copy_age_ms?),
                     every: Duration::from_millis(every_ms.into()),
                     instance: view.instance,
+                    follower: None,
                 })
             };
-            (node.id(), copied.into_iter().filter_map(copy).collect::<Vec<_>>())
+            let of_standbys = copied.into_iter().filter_map(copy);
+            (node.id(), of_standbys.chain(super::followers::last_copies(node)).collect::<Vec<_>>())
         });
         let (me, copies) = queried.await?;
         let board = self.telemetry_of(me).await.map(|it| it.readings).unwrap_or_default();

@@ -262,8 +262,9 @@ pub(super) async fn on_thread<T: Send + 'static>(
 pub(super) fn needed_containers(node: &Node) -> Option<Vec<String>> {
     let mut all = node.containers()?;
     // Only the encrypted part of an order names its archives.
-    for row in node.directory().newest()?.table.rows.iter() {
-        if [Some(row.active), row.standby, row.fill].contains(&Some(node.id())) {
+    let table = &node.directory().newest()?.table;
+    for row in &table.rows {
+        if table.holders(row).any(|board| board == node.id()) {
             let instance = row.instance();
             let decrypted = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
             all.extend(

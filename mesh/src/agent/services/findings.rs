@@ -76,6 +76,9 @@ impl Client {
         let everywhere = self.services.updates.everywhere.local_specs();
         let unlimited = self.query(move |_, node| Unlimited::all(node, everywhere)).await?;
         let mut undone = self.query(|_, node| undone_takeovers(node)).await?;
+        let terms = self.terms;
+        let mut of_followers =
+            self.query(move |_, node| super::followers::remarks(node, terms.hedgerow)).await?;
         #[cfg(feature = "containers")]
         let mut stopped = {
             let program = self.terms.hedgerow.to_owned();
@@ -84,6 +87,7 @@ impl Client {
         for (Examined { view, remarks, .. }, local) in all.iter_mut().zip(local) {
             *remarks = local;
             remarks.extend(undone.remove(&view.instance));
+            remarks.extend(of_followers.remove(&view.instance));
             #[cfg(feature = "containers")]
             remarks.extend(stopped.remove(&view.instance));
             Unlimited::add_notice(&unlimited, &view.instance, remarks);

@@ -112,8 +112,9 @@ impl Client {
     /// The instances that have a store here, but no role for this board. Each has its active and its order.
     async fn left_instances(&self) -> BTreeMap<Instance, (NodeId, SpecHash)> {
         let left = self.query(|services, node| {
-            let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
-            let left = rows.filter(|row| !row.removing && row.boards().all(|it| it != node.id()));
+            let Some(newest) = node.directory().newest() else { return BTreeMap::new() };
+            let rows = newest.table.rows.iter().filter(|row| !row.removing);
+            let left = rows.filter(|row| newest.table.holders(row).all(|it| it != node.id()));
             let stored = left.filter(|row| services.copies.store(&row.instance()).is_some());
             stored.map(|row| (row.instance(), (row.active, row.spec))).collect()
         });

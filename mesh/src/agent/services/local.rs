@@ -6,6 +6,7 @@ use std::io;
 
 use futures::future::join_all;
 use hedgerow_core::interface::io::{Command, InstanceView};
+use hedgerow_core::interface::views::FollowerView;
 use hedgerow_core::service::containers::{Container, Containers};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -36,6 +37,9 @@ pub struct Detail {
     pub restarts: u64,
     /// Its containers. A process has none.
     pub containers: Vec<ContainerView>,
+    /// The board with its third copy, and how far that is behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follower: Option<FollowerView>,
 }
 
 /// An instance whose active is this board.
@@ -45,6 +49,7 @@ pub(in crate::agent) struct LocalInstance {
     /// Whether the instance announces its ports only after its first health check.
     pub(in crate::agent) is_checked: bool,
     pub(in crate::agent) instance: Instance,
+    follower: Option<FollowerView>,
     workers: Workers,
     client: Client,
 }
@@ -64,7 +69,7 @@ impl Client {
         &self,
         is_wanted: impl Fn(&InstanceView) -> bool,
     ) -> Result<Vec<LocalInstance>, AskError> {
-        let mut all = Vec::new();
+        let (mut all, mut followers) = (Vec::new(), self.followers().await?);
         for view in self.instances().await?.into_iter().filter(is_wanted) {
             let everywhere = &self.services.updates.everywhere;
             let (instance, workers, ordered) = if view.is_everywhere() {
@@ -84,6 +89,7 @@ impl Client {
             let containers = ordered.and_then(|(json, _)| Containers::parse(&json).ok());
             let containers = containers.unwrap_or_default().containers;
             all.push(LocalInstance {
+                follower: followers.remove(&view.instance),
                 view,
                 containers,
                 is_checked,
@@ -151,6 +157,7 @@ impl LocalInstance {
                 .uptime(&self.instance)
                 .and_then(|it| it.as_millis().try_into().ok()),
             restarts: self.view.starts.unwrap_or_default().saturating_sub(1),
+            follower: self.follower.clone(),
             containers: reported.unwrap_or_else(|| self.containers.iter().map(ordered).collect()),
         }
     }

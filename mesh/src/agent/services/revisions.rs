@@ -61,9 +61,9 @@ impl Assignments {
             return;
         }
         let services = table.rows.chunk_by(|one, next| one.service == next.service).map(|rows| {
-            let boards = rows.iter().flat_map(|row| [Some(row.active), row.standby, row.fill]);
+            let boards = rows.iter().flat_map(|row| table.holders(row));
             let (mine, mut others): (Vec<_>, Vec<_>) =
-                boards.flatten().partition(|board| *board == node.id());
+                boards.partition(|board| *board == node.id());
             let mut seen = BTreeSet::new();
             others.retain(|board| seen.len() < PEERS_MAX && seen.insert(*board));
             let assignment =

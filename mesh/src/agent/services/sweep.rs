@@ -198,7 +198,11 @@ impl Sweeper {
     fn before_fetch(&self, instance: &Instance, fsync: Option<Fsync>, node: &Node) {
         let row = table_of(node).and_then(|table| table.row(instance));
         let base = row.map(|row| row.base);
-        let is_ready = row.is_none_or(|row| row.ready && row.standby == Some(node.id()));
+        // The copy of a follower may become the last one, so it does not give up its space either.
+        let is_ready = row.is_none_or(|row| {
+            let follows = node.best_table().follower(row) == Some(node.id());
+            follows || row.ready && row.standby == Some(node.id())
+        });
         let row = row.filter(|row| row.active != node.id() && continues_fsyncs(row, fsync));
         let epoch = row.filter(|_| !self.workers.has(instance)).map(|row| row.epoch);
         if let Ok(queue) = self.stores.of(instance) {
@@ -233,8 +237,7 @@ impl Sweeper {
     /// Deletes the stores that have stayed only for their states from before takeovers, once those have expired.
     fn delete_forgotten(&mut self, node: &Node) {
         let Some(table) = table_of(node) else { return };
-        let has_role =
-            |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(node.id()));
+        let has_role = |row: &Row| table.holders(row).any(|board| board == node.id());
 
         self.forgotten.retain(|instance, checked_at| {
             // With a role, the node uses the store again.

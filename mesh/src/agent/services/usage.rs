@@ -25,11 +25,12 @@ impl Client {
     /// Serves `Verb::GetUsage`. It visits each file.
     pub(in crate::agent) async fn usage(&self) -> Result<BoardUsage, Gone> {
         let known = self.query(|_, node| {
-            let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
-            let known = rows.map(|row| {
+            let Some(newest) = node.directory().newest() else { return Vec::new() };
+            let known = newest.table.rows.iter().map(|row| {
                 let role = match row.boards().position(|board| board == node.id()) {
                     Some(0) => "active",
                     Some(_) => "standby",
+                    None if newest.table.follower(row) == Some(node.id()) => "follower",
                     None => "other",
                 };
                 let spec = node.ordered(&row.instance()).map(|(spec, _)| spec);

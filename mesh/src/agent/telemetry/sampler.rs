@@ -19,7 +19,7 @@ use crate::runtime::usage::{Gauge, Measurement, Usage};
 use crate::telemetry::history::Subject;
 use crate::telemetry::report::Report;
 use crate::telemetry::sensors::Sensors;
-use crate::telemetry::{COPY_AGE, InstanceTelemetry, Readings, TOO_EARLY, traffic};
+use crate::telemetry::{COPY_AGE, FOLLOWER_LAG, InstanceTelemetry, Readings, TOO_EARLY, traffic};
 
 /// The time between two samples while nobody requests metrics.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -183,6 +183,10 @@ impl Sampler {
         if !view.is_everywhere() && (view.copy_age_ms.is_some() || !view.ready) {
             let age = view.copy_age_ms.map(|ms| ms as f64 / 1e3);
             readings.put(COPY_AGE, age.ok_or("no other board holds a copy"));
+        }
+        if let Some(follower) = &detail.follower {
+            let lag = follower.lag_ms.map(|ms| ms as f64 / 1e3);
+            readings.put(FOLLOWER_LAG, lag.ok_or("its follower has confirmed no complete copy"));
         }
         let containers = detail.containers.iter().map(container).collect();
         InstanceTelemetry { service: view.service().to_owned(), readings, containers }

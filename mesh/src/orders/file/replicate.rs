@@ -19,6 +19,30 @@ pub(super) struct ReplicateTable {
     #[serde(default)]
     engine: EngineWord,
     fsync: Option<FsyncWord>,
+    #[serde(default)]
+    copies: CopyCount,
+}
+
+/// The number of boards that have the data.
+#[derive(Deserialize, Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[serde(try_from = "i64")]
+enum CopyCount {
+    #[default]
+    Two,
+    Three,
+}
+
+impl TryFrom<i64> for CopyCount {
+    type Error = &'static str;
+
+    fn try_from(count: i64) -> Result<Self, Self::Error> {
+        match count {
+            2 => Ok(Self::Two),
+            3 => Ok(Self::Three),
+            1 => Err("`copies` is 2 or 3. For a service without a standby, write `spare = 0`"),
+            _ => Err("`copies` is 2 or 3"),
+        }
+    }
 }
 
 #[derive(Deserialize, Debug, Default, Clone, Copy)]
@@ -57,6 +81,10 @@ impl ReplicateTable {
             },
             commit_timeout_ms: self.commit_timeout.as_ref().map_or(0, |time| time.0),
         }
+    }
+
+    pub(super) fn has_third_copy(&self) -> bool {
+        self.copies == CopyCount::Three
     }
 
     /// The log is mounted over an ordinary folder.

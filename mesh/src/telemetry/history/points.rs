@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cell, FINE, FINE_KEPT, MINUTE};
 use crate::telemetry::report::keep;
 use crate::telemetry::traffic::{BUCKETS, PERCENTILES, bucket_of, percentile};
-use crate::telemetry::{COPY_AGE, METRICS_MAX, VALUE_MAX, is_metric};
+use crate::telemetry::{AGES, METRICS_MAX, VALUE_MAX, is_metric};
 
 /// The longest window: seven days.
 pub(crate) const SECONDS_MAX: u64 = 7 * 86_400;
@@ -102,7 +102,8 @@ impl Points {
                 points.iter().for_each(|(at, it)| histograms[usize::from(*at)][bucket] = it.3);
                 continue;
             }
-            let seconds = |it: &Point| if metric == COPY_AGE { it.2 } else { it.covered() };
+            let seconds =
+                |it: &Point| if AGES.contains(&metric.as_str()) { it.2 } else { it.covered() };
             // The disk keeps seven digits, and more would only lengthen the answer.
             let value = |it: &Point| rounded(it.3 / f64::from(seconds(it)));
             all.insert(

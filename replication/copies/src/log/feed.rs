@@ -41,6 +41,7 @@ use crate::layout::{LogFolder, is_absent};
 use crate::locked;
 use crate::progress::{self, Phase};
 use crate::queue::StoreWorkers;
+use crate::serve::Receivers;
 use crate::site::Site;
 use crate::state::{ckpt, to_checkpoint_id};
 
@@ -63,7 +64,7 @@ pub struct Feeds {
     by_instance: BTreeMap<Instance, Entry>,
     /// Kept apart from `by_instance`: the node sets targets and reports starts also for instances without a log, and
     /// before it calls `need`.
-    targets: BTreeMap<Instance, Vec<NodeId>>,
+    targets: BTreeMap<Instance, Receivers>,
     running: BTreeSet<Instance>,
     /// The latest chunk for which a service waits. Its file server repeats a request that was replaced.
     pub repairs: watch::Sender<Option<Repair>>,
@@ -118,11 +119,11 @@ impl Feeds {
     }
 
     /// From now on exactly these boards get the log of an instance.
-    pub fn serve(&mut self, instance: &Instance, to: &[NodeId]) {
-        if to.is_empty() {
+    pub(crate) fn serve(&mut self, instance: &Instance, to: &Receivers) {
+        if to.all.is_empty() {
             self.targets.remove(instance);
         } else {
-            self.targets.insert(instance.clone(), to.to_vec());
+            self.targets.insert(instance.clone(), to.clone());
         }
         self.push_to_targets(instance);
     }
@@ -246,7 +247,8 @@ impl Feeds {
 
     fn push_to_targets(&mut self, instance: &Instance) {
         let Some(Entry { feed, pushes, .. }) = self.by_instance.get_mut(instance) else { return };
-        let targets = self.targets.get(instance).cloned().unwrap_or_default();
+        let Receivers { all: targets, follower } =
+            self.targets.get(instance).cloned().unwrap_or_default();
 
         pushes.retain(|board, _| targets.contains(board));
         for board in &targets {
@@ -254,7 +256,7 @@ impl Feeds {
                 .entry(*board)
                 .or_insert_with(|| Push::start(feed.clone(), *board, self.swarm.subscribe()));
         }
-        feed.update(|shared| shared.targets = targets);
+        feed.update(|shared| (shared.targets, shared.ledger.follower) = (targets, follower));
     }
 }
 
@@ -330,6 +332,10 @@ impl Feed {
     /// How far a board has synced the log, by its receipts on the stream and on the direct link.
     pub(super) fn synced_by(&self, board: NodeId) -> Option<Position> {
         self.shared().ledger.receipts.get(&board).copied().map(for_log)
+    }
+
+    pub(super) fn is_follower(&self, board: NodeId) -> bool {
+        self.shared().ledger.follower == Some(board)
     }
 
     /// Whether the file server may have a direct link to this board, and has none.
@@ -527,15 +533,13 @@ impl Feed {
         let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
         let is_bypass_pending = ledger.is_bypassed() && due_bypass.is_none();
         let oldest = ledger.oldest_needed(targets).map(ckpt);
-        let receipts = targets.iter().map(|target| ledger.receipts.get(target).copied());
-        // A state that was made without a cut says nothing about the log.
-        let confirmed = receipts.min().flatten().min(ledger.end());
         Round {
-            confirmed: confirmed.map(for_log),
+            confirmed: ledger.confirmed_by(targets).map(for_log),
             changes_with_time: report.waits_ms > 0
                 || is_lagging
                 || is_bypass_pending
-                || ledger.waits_for_age(now),
+                || ledger.waits_for_age(now)
+                || ledger.follower_waits_for_age(now),
             reports: reported.advance(report, due_bypass),
             segments: ledger.end().map(|end| SegmentsInUse { oldest, open: for_log(end).state }),
             has_unsent: unsent.is_some(),

@@ -32,6 +32,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A service gets a direct link after so many reports with new fsyncs.
 const FSYNCS_BEFORE_LINK: u32 = 4;
+/// A follower that has caught up gets the next records after this time. So many commits share one message and one sync.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(500);
 
 /// Keeps a stream open to one target, until this is dropped.
 #[derive(Debug)]
@@ -256,6 +258,9 @@ impl Stream<'_> {
 
             syncing = if may_delay_sync { syncing } else { sent };
             flow.send(outgoing, &bytes).await?;
+            if sent >= sendable && self.feed.is_follower(self.to) {
+                sleep(FOLLOWER_PAUSE).await;
+            }
         }
     }
 }

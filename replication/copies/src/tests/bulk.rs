@@ -115,7 +115,7 @@ pub(super) async fn pair(listen: &str) -> (Board, Board) {
     b.event(connected).await;
     assert!(a.swarm.admit(b.id) && b.swarm.admit(a.id));
     a.capture(1).await;
-    a.copies.serve(shop(), List::capped([b.id]));
+    a.copies.serve(shop(), &[b.id], None);
     (a, b)
 }
 
@@ -265,11 +265,11 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_may_not_fetch_is_refused_and_may_ask_again_on_the_same_stream() {
     let (mut a, mut b) = pair(TCP).await;
-    a.copies.serve(shop(), List::new());
+    a.copies.serve(shop(), &[], None);
     let (refused, streams) = fetch(&mut a, &mut b, 1).await;
     assert!(refused.unwrap_err().why.contains("gives no states"));
     assert_eq!(streams, 1);
-    a.copies.serve(shop(), List::capped([b.id]));
+    a.copies.serve(shop(), &[b.id], None);
     let (unknown, streams) = fetch(&mut a, &mut b, 7).await;
     let unknown = unknown.unwrap_err();
     assert!(unknown.why.contains("no complete state 1.7"), "{unknown}");

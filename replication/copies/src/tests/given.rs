@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use hedgerow_core::base::bounded::List;
 use hedgerow_replication::CkptId;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::tasks::spawn_blocking;
@@ -99,7 +98,7 @@ async fn the_other_board_gets_only_the_difference_and_keeps_its_folder() {
     let old = update(&a.home, &a.queue).await;
     captured(&a.queue, &a.home.service(), id(1, 2)).await.unwrap();
     fetch(&mut a, &mut b, 2).await.0.unwrap();
-    a.copies.serve(shop(), List::new());
+    a.copies.serve(shop(), &[], None);
     let copy = || b.copies.fetch_given(b.swarm.clone(), shop(), old, a.id);
     assert!(copy().await.unwrap_err().contains("refused"));
     a.copies.offer_given(shop(), old, vec![b.id]);

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow::client::Contact;
 use hedgerow::control::schema::{
-    ContainerState, ContainerView, Detail, FsyncState, InstanceView, ResolvedView, ServiceState,
-    Status,
+    ContainerState, ContainerView, Detail, ExtendedStatus, FollowerView, FsyncState, InstanceView,
+    ResolvedView, ServiceState,
 };
 use hedgerow_core::interface::capacity::NO_OTHER_BOARD;
 use hedgerow_core::interface::io::PublishedView;
@@ -44,6 +44,9 @@ struct Listed<'a> {
     /// None if its board has not answered.
     #[serde(flatten)]
     detail: Option<&'a Detail>,
+    /// Only if `detail` lacks it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    follower: Option<&'a FollowerView>,
 }
 
 /// Lists every instance, or those that are named.
@@ -59,8 +62,11 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
     let only = first.filter(|first| wanted.iter().all(|it| it.service() == *first));
     let client = context.client();
     let (status, details) =
-        tokio::join!(client.get::<Status>("/v1/status"), target::details(context, only));
-    let mut status = status?;
+        tokio::join!(client.get::<ExtendedStatus>("/v1/status"), target::details(context, only));
+    let ExtendedStatus { base: mut status, mut followers, .. } = status?;
+    // Only the active of an instance knows the lag.
+    followers
+        .extend(details.iter().filter_map(|(name, it)| Some((name.clone(), it.follower.clone()?))));
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|it| it.instance == name);
     status.workloads.retain(|it| is_wanted(&it.instance));
     status.not_copied.retain(|name, _| is_wanted(name));
@@ -69,10 +75,12 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
     let only_board = only_board.filter(|_| !status.workloads.is_empty());
     let only_board = only_board.map(|it| format!("{}: {}.", it.subject, it.text));
     let instances = &status.workloads;
-    let listed = instances.iter().map(|view| Listed {
-        view,
-        not_copied: status.not_copied.get(&view.instance),
-        detail: details.get(&view.instance),
+    let listed = instances.iter().map(|view| {
+        let (detail, not_copied) =
+            (details.get(&view.instance), status.not_copied.get(&view.instance));
+        let is_in_detail = detail.is_some_and(|it| it.follower.is_some());
+        let follower = followers.get(&view.instance).filter(|_| !is_in_detail);
+        Listed { view, not_copied, detail, follower }
     });
     context.show(&listed.collect::<Vec<_>>(), |_| {
         if let Some(clone) = status.problems.iter().flatten().find(|it| it.code == "is-clone") {
@@ -84,7 +92,7 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
                 let table = detailed(
                     instances,
                     &status.published,
-                    &details,
+                    (&details, &followers),
                     is_brief,
                     only_board.is_some(),
                 );
@@ -177,7 +185,8 @@ const EPOCH_WIDTH: usize = 5;
 const IN_FULL_MAX: usize = 5;
 
 pub(super) fn table(instances: &[InstanceView]) -> String {
-    detailed(instances, &[], &BTreeMap::new(), false, false).render_dense(text::screen_width())
+    detailed(instances, &[], (&BTreeMap::new(), &BTreeMap::new()), false, false)
+        .render_dense(text::screen_width())
 }
 
 /// Endpoints and reasons can be long, so they share the last column, which is wrapped. `is_brief` omits healthy
@@ -185,7 +194,7 @@ pub(super) fn table(instances: &[InstanceView]) -> String {
 fn detailed(
     instances: &[InstanceView],
     published: &[PublishedView],
-    details: &BTreeMap<String, Detail>,
+    (details, followers): (&BTreeMap<String, Detail>, &BTreeMap<String, FollowerView>),
     is_brief: bool,
     is_only_board: bool,
 ) -> Table {
@@ -208,6 +217,7 @@ fn detailed(
             let waits = instance.fsync_state() == Some(FsyncState::Waiting);
             last.extend(loss(instance).filter(|_| !is_only_board || waits));
         }
+        last.extend(followers.get(&instance.instance).map(follower));
         let why = instance.why.split("; ").filter(|it| !is_only_board || *it != no_standby);
         last.extend(Some(why.collect::<Vec<_>>().join("; ")).filter(|why| !why.is_empty()));
         // After a forced recovery, epochs are long numbers.
@@ -234,6 +244,13 @@ fn detailed(
         }
     }
     table
+}
+
+/// `follower office, 0.3 s behind`.
+fn follower(it: &FollowerView) -> String {
+    let state = if it.up { "" } else { " is down" };
+    let lag = it.lag_ms.map_or("lag unknown".to_owned(), |ms| text::age(ms) + " behind");
+    format!("follower {}{state}, {lag}", it.board)
 }
 
 /// Whether clients have a stable port instead of this endpoint, which changes with each start.
@@ -325,7 +342,8 @@ mod tests {
     }
 
     fn shown(all: &[InstanceView], is_brief: bool, width: usize) -> String {
-        detailed(all, &[], &BTreeMap::new(), is_brief, false).render_dense(width)
+        detailed(all, &[], (&BTreeMap::new(), &BTreeMap::new()), is_brief, false)
+            .render_dense(width)
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::message::{News, cut};
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
-const LOCAL: [&str; 29] = [
+const LOCAL: [&str; 31] = [
     "not-joined",
     "refused",
     "duplicate-key",
@@ -31,6 +31,8 @@ const LOCAL: [&str; 29] = [
     "settings",
     "undeclared",
     "copy-old",
+    "follower-behind",
+    "follower-unable",
     "not-copied",
     "commits-wait",
     "service-isolated",

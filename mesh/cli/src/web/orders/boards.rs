@@ -14,7 +14,7 @@ use crate::base::output::{OrderResult, PlannedMove};
 use crate::operations::power::{self, PowerArgs, Verb};
 use crate::operations::prune::{self, Item, PruneArgs, Skipped};
 use crate::operations::service::placement;
-use crate::operations::{maintenance, rollout};
+use crate::operations::{self, maintenance, rollout};
 use crate::web::problem::{Body, Path};
 
 #[derive(Deserialize, JsonSchema)]
@@ -180,7 +180,14 @@ async fn recover(order: Order, Body(how): Body<RecoverOrder>) -> Ordered {
     let dead: Vec<String> = how.dead.iter().map(ToString::to_string).collect();
     let from = how.from.map(|it| it.to_string());
     let recover = async move |context: &Context| {
-        maintenance::recover(context, how.service.as_ref(), from.as_deref(), &dead, how.force).await
+        operations::recover::recover(
+            context,
+            how.service.as_ref(),
+            from.as_deref(),
+            &dead,
+            how.force,
+        )
+        .await
     };
     order.give_plain(recover).await
 }

@@ -8,6 +8,7 @@ use core::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use super::NodeView;
+use crate::base::id::NodeId;
 use crate::state::members::Members;
 use crate::trust::memory_limits::MemoryLimitFault;
 
@@ -73,4 +74,21 @@ impl Deref for ExtendedNodeView {
     fn deref(&self) -> &NodeView {
         &self.base
     }
+}
+
+/// The board with the third copy of an instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FollowerView {
+    /// Its name.
+    pub board: String,
+    /// Its id.
+    pub node: NodeId,
+    /// Whether it is up.
+    pub up: bool,
+    /// The age of the oldest write that it may lack, milliseconds. Only the active board reports this, and only when it
+    /// knows that the follower has a complete copy.
+    #[serde(default)]
+    pub lag_ms: Option<u64>,
 }

@@ -131,6 +131,9 @@ impl Authority {
             table.forget_finished_trials(ctx.directory);
             if has_extensions {
                 table.record_rewinds(&self.table, unix);
+                if let Some(changed) = ctx.followers().changed(&table, &self.table) {
+                    table.extensions = changed;
+                }
             }
             self.propose(ctx, |current| *current = table);
         }

@@ -101,6 +101,19 @@ impl Authority {
             }
             self.adopt(ctx, table);
         }
+        self.store_as_follower(ctx);
+    }
+
+    /// The follower of an instance may be the last board after a blackout. It needs a stored table to continue, although it
+    /// has no vote.
+    fn store_as_follower(&mut self, ctx: &mut CallContext<'_>) {
+        let (me, Some(table)) = (ctx.me.id(), ctx.table()) else { return };
+        let follows = table.rows.iter().any(|row| table.follower(row) == Some(me));
+        let has_no_vote = [table, &self.table].iter().all(|it| !it.electorate().contains(&me));
+        if follows && has_no_vote && table.version > self.table.version {
+            self.table = table.clone();
+            self.persist_table(ctx);
+        }
     }
 
     /// Another board knows a newer table of the old generation. Nothing has been decided in the new

@@ -1,11 +1,13 @@
 //! The active's side of copying: when to capture, which board gets an offer, when a commit is answered.
 
 mod commits;
+mod follower;
 mod progress;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use self::follower::Follower;
 use super::logged::Logged;
 use super::{Copies, Notice};
 use crate::base::bounded::List;
@@ -101,6 +103,7 @@ pub struct Source {
     /// Whether a further state is wanted when all targets hold the newest one.
     wants_follow_up: bool,
     logged: Logged,
+    follower: Option<Follower>,
 }
 
 #[derive(Debug)]
@@ -150,6 +153,7 @@ impl Source {
             stretched: None,
             wants_follow_up: false,
             logged: Logged::default(),
+            follower: None,
         }
     }
 
@@ -170,7 +174,7 @@ impl Source {
 
     /// Whether the last state of a service that has ended is still in transit to another board.
     pub(crate) fn is_sending_last(&self) -> bool {
-        self.closing || self.closed && !self.offered.is_empty()
+        self.closing || self.closed && self.awaits_target()
     }
 
     pub(crate) fn checkpoint_orders(&self) -> u64 {
@@ -195,7 +199,8 @@ impl Source {
         let commits = self.commits.iter().filter_map(|commit| commit.until);
         let next_at = self.capture_at().max(self.successor_wait_until.unwrap_or_default());
         let capture = (self.wants_capture() && self.capturing.is_none()).then_some(next_at);
-        offers.chain(commits).chain(capture).min()
+        let query = self.follower.map(|follower| follower.query_at);
+        offers.chain(commits).chain(capture).chain(query).min()
     }
 
     fn log(&self) -> Option<&HostedLog> {
@@ -234,10 +239,11 @@ impl Source {
         // A base of an earlier epoch does not count: the service has changed since.
         let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
         let has_free_target = newest.is_none_or(|(newest, _)| {
-            let busy = |node: &NodeId| self.offered.get(node).is_some_and(|(id, _)| *id == newest);
-            !self.hosting.targets.iter().all(busy)
+            let busy = |node| self.offered.get(&node).is_some_and(|(id, _)| *id == newest);
+            !self.timed_receivers().all(busy)
         });
-        let worth_it = !self.hosting.targets.is_empty() && (has_free_target || asked);
+        let has_receiver = !self.hosting.targets.is_empty() || self.follower.is_some();
+        let worth_it = has_receiver && (has_free_target || asked);
         let anyway = self.log().is_some_and(|log| log.captures_anyway);
         (self.hosting.runs || self.closing || anyway)
             && (worth_it || self.is_manual || self.closing)
@@ -246,7 +252,7 @@ impl Source {
     /// A target that still fetches an older state would skip the newest one, and keep the older one as its second.
     fn is_follow_up_due(&self) -> bool {
         let is_confirmed = self.confirmed_at >= self.newest.map(|(_, at)| at);
-        self.wants_follow_up && is_confirmed && self.offered.is_empty()
+        self.wants_follow_up && is_confirmed && !self.awaits_target()
     }
 
     fn has_new_reader(&self) -> bool {
@@ -292,7 +298,7 @@ impl Source {
     /// Whether a message of `node` about a state counts in this epoch.
     fn may_hold(&self, node: &NodeId, id: CheckpointId) -> bool {
         let offered = self.offered.get(node).is_some_and(|(offered, _)| *offered == id);
-        self.hosting.targets.contains(node) && (id.epoch == self.hosting.epoch || offered)
+        self.receivers().any(|it| it == *node) && (id.epoch == self.hosting.epoch || offered)
     }
 
     /// Makes captures rarer if the service is paused for too long.
@@ -385,9 +391,6 @@ impl Copies {
         }
         match known {
             Some(source) => {
-                source.offered.retain(|node, _| hosting.targets.contains(node));
-                source.asked.retain(|node, _| hosting.targets.contains(node));
-                ctx.holdings.forget_unable(&instance, |node| !hosting.targets.contains(node));
                 source.replicate = replicate;
                 source.follow(hosting, ctx.now);
             }
@@ -411,9 +414,10 @@ impl Copies {
             }
         }
         self.use_base_as_newest(ctx, &instance);
-        if retargeted && let Some(source) = self.sources.get(&instance) {
-            let to = List::capped(source.hosting.targets.iter().copied());
-            ctx.out.push(Effect::Serve { instance: instance.clone(), to });
+        if let Some(source) = self.sources.get_mut(&instance)
+            && (source.adopt_follower(ctx, &instance) || retargeted)
+        {
+            source.serve_receivers(ctx, &instance);
         }
         self.answer_commits(ctx, &instance);
         if self.sources.get(&instance).is_some_and(|source| !source.hosting.runs) {
@@ -442,6 +446,8 @@ impl Copies {
         for (_, at) in self.sources.values_mut().filter_map(|it| it.offered.get_mut(peer)) {
             *at = now - OFFER_RETRY;
         }
+        let followers = self.sources.values_mut().filter_map(|it| it.follower.as_mut());
+        followers.filter(|it| it.node == *peer).for_each(|it| it.query_at = now);
     }
 
     /// This board is no longer the active of the instance.
@@ -597,6 +603,7 @@ impl Copies {
                     let confirmed =
                         targets.any(|node| ctx.holdings.confirmed(instance, node) >= Some(id));
                     source.on_unchanged(captured, id, confirmed);
+                    source.record_followed(ctx, instance, id);
                 }
                 source.failed = 0;
                 if std::mem::take(&mut source.is_fault_announced) {
@@ -674,12 +681,15 @@ impl Copies {
         // A newer state may have been captured while this one was in transit.
         let newest = source.newest.filter(|(newest, _)| newest == id).map(|(_, at)| at);
         let captured = source.captured_at.get(id).copied().or(newest);
-        source.confirmed_at = source.confirmed_at.max(captured);
+        if source.follower() != Some(from) {
+            source.confirmed_at = source.confirmed_at.max(captured);
+        }
         if ctx.holdings.confirm(instance, from, *id) {
             let (name, epoch, seq) = (instance.to_string(), id.epoch.0, id.seq);
             ctx.event(Event::Copied { instance: name, epoch, seq, by: from });
             self.notices.push(Notice::Progress(instance.clone()));
         }
+        source.record_followed(ctx, instance, *id);
         self.answer_commits(ctx, instance);
         self.proceed(ctx, instance);
     }
@@ -741,10 +751,11 @@ impl Copies {
             }
             ctx.out.push(Effect::Capture { instance: instance.clone(), id, freeze: last, unless });
         }
+        let absent = source.query_follower(ctx);
         if let Some((newest, _)) = source.newest {
-            for target in &source.hosting.targets {
-                let confirmed = ctx.holdings.confirmed(instance, target);
-                let id = match source.offered.get(target) {
+            for target in source.receivers().filter(|node| Some(*node) != absent) {
+                let confirmed = ctx.holdings.confirmed(instance, &target);
+                let id = match source.offered.get(&target) {
                     Some((_, at)) if ctx.now < *at + OFFER_RETRY => continue,
                     Some((id, _))
                         if id.epoch == newest.epoch
@@ -752,15 +763,17 @@ impl Copies {
                     {
                         *id
                     }
-                    _ if confirmed >= Some(newest) && source.asked.contains_key(target) => continue,
+                    _ if confirmed >= Some(newest) && source.asked.contains_key(&target) => {
+                        continue;
+                    }
                     // The newest state cannot be read. The next one will be offered.
                     _ if ctx.holdings.own(instance).all(|own| own != newest) => continue,
                     _ => newest,
                 };
-                source.offered.insert(*target, (id, ctx.now));
-                source.asked.insert(*target, ctx.now);
-                ctx.links.want_until(*target, ctx.now + LINK_HOLD_TIME, ctx.now);
-                ctx.send(*target, Offer { instance: instance.clone(), id });
+                source.offered.insert(target, (id, ctx.now));
+                source.asked.insert(target, ctx.now);
+                ctx.links.want_until(target, ctx.now + LINK_HOLD_TIME, ctx.now);
+                ctx.send(target, Offer { instance: instance.clone(), id });
             }
         }
         source.record_progress(ctx, instance);
@@ -777,7 +790,7 @@ impl Copies {
         let Some(source) = self.sources.get(instance) else { return Vec::new() };
         let offered = source.offered.values().map(|(id, _)| *id);
         let confirmed =
-            source.hosting.targets.iter().filter_map(|node| ctx.holdings.confirmed(instance, node));
+            source.receivers().filter_map(|node| ctx.holdings.confirmed(instance, &node));
         let newest = source.newest.map(|(id, _)| id);
         offered.chain(confirmed).chain(newest).chain(source.hosting.restoring).collect()
     }

@@ -97,6 +97,7 @@ impl Copies {
     /// A newer table is known. Removes states that the table no longer needs, and accepts offers that arrived before
     /// the table.
     pub(crate) fn on_table(&mut self, ctx: &mut CallContext<'_>) {
+        self.adopt_followers(ctx);
         let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
         for instance in held {
             self.keep_what_the_row_needs(ctx, &instance);
@@ -143,7 +144,7 @@ impl Copies {
         let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
         let spec = row.and_then(|row| ctx.specs.get(&row.spec));
         // A board without a role does not get a new specification, and must not keep its states forever.
-        let has_left = row.is_some_and(|row| row.boards().all(|board| board != ctx.me.id()));
+        let has_left = row.is_some_and(|row| !ctx.is_holder(row, ctx.me.id()));
         if spec.map_or(has_left, ServiceSpec::has_default_history) {
             let kept = older_states(ctx, instance);
             let count = kept.len() * usize::from(100_u8.saturating_sub(percent)) / 100;
@@ -278,9 +279,8 @@ fn is_wanted(ctx: &CallContext<'_>, instance: &Instance, id: CheckpointId, from:
     let me = ctx.me.id();
     let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
     row.is_some_and(|row| {
-        let mine = row.standby == Some(me) || row.fill == Some(me);
         // Until the service starts in this epoch, the base is the newest state.
         let is_current = row.epoch == id.epoch || row.base == id;
-        is_current && row.active == from && mine && row.active != me
+        is_current && row.active == from && ctx.is_holder(row, me) && row.active != me
     })
 }

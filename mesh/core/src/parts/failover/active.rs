@@ -25,6 +25,7 @@
 
 pub(super) mod assignment;
 mod delays;
+mod follower;
 mod fsyncs;
 mod giving_way;
 pub mod handover;

@@ -50,6 +50,7 @@ impl Failover {
             return;
         }
         assignment.report_protection(ctx);
+        assignment.keep_follower_link(ctx);
 
         let row = assignment.row.clone();
         if should_hand_over(ctx, assignment) {

@@ -142,7 +142,7 @@ impl Failover {
 
     pub(crate) fn on_want_key(&self, ctx: &mut CallContext<'_>, from: NodeId, want: WantKey) {
         let row = self.row(ctx, &want.instance);
-        if row.is_some_and(|row| names(&row, from))
+        if row.is_some_and(|row| ctx.is_holder(&row, from))
             && let Some(key) = self.keys.find(ctx, &want)
         {
             ctx.send(from, Key { instance: want.instance, key });
@@ -167,10 +167,6 @@ impl Failover {
         }
         self.start_if_allowed(ctx, &instance);
     }
-}
-
-fn names(row: &Row, board: NodeId) -> bool {
-    [Some(row.active), row.standby, row.fill].contains(&Some(board))
 }
 
 #[cfg(test)]

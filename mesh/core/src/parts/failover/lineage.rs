@@ -68,7 +68,7 @@ impl Failover {
         ctx.holdings.lineages.retain(|instance, _| newest.table.row(instance).is_some());
         for row in &newest.table.rows {
             let instance = row.instance();
-            let has_role = row.boards().any(|board| board == me);
+            let has_role = newest.table.holders(row).any(|board| board == me);
             let has_data =
                 ctx.holdings.own(&instance).next().is_some() || ctx.holdings.lacks_disk(&instance);
             let needs_lineage = has_data || (has_role && ctx.has_state(row));
@@ -174,6 +174,10 @@ impl Failover {
             assignment.claim_at = ctx.now;
         }
 
+        if ctx.follower(&assignment.row) == Some(from) {
+            ctx.holdings.check_follower(instance, from, state);
+        }
+
         // The names of the forgotten states may go beyond those that the fork has skipped.
         let floor = ctx.holdings.floor(instance, state.epoch);
         let lineage = ctx.holdings.lineages.get(instance);
@@ -256,12 +260,12 @@ pub(super) fn record_recovery(ctx: &mut CallContext<'_>, row: &Row) {
     record_unproven_start(ctx, &row.instance(), row.epoch);
 }
 
-/// This board takes over from an active that has lost its data, although it was not ready. A strict fsync may then be only
-/// on the board that was being filled, which must keep its copy (rule `newer-copy-is-kept`).
+/// This board takes over from an active that has lost its data, although it was not ready. An fsync may then be only on the
+/// board that was being filled or on the follower, which must keep its copy (rule `newer-copy-is-kept`).
 pub(super) fn record_unready_takeover(ctx: &mut CallContext<'_>, row: &Row) {
-    let is_strict =
-        ctx.specs.get(&row.spec).is_some_and(|spec| spec.fsync() == Some(Fsync::Strict));
-    if let Some(table) = ctx.table().filter(|_| is_strict) {
+    let spec = ctx.specs.get(&row.spec);
+    let may_lack = spec.is_some_and(|it| it.fsync() == Some(Fsync::Strict) || it.wants_follower());
+    if let Some(table) = ctx.table().filter(|_| may_lack) {
         let epoch = row.next_epoch(table.version.generation);
         record_unproven_start(ctx, &row.instance(), epoch);
     }
@@ -325,8 +329,8 @@ fn update(ctx: &mut CallContext<'_>, row: &Row) {
 /// The boards with which this one still has to compare an instance.
 fn uncompared(ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
     let Some(lineage) = ctx.holdings.lineages.get(&row.instance()) else { return Vec::new() };
-    let mut peers =
-        if row.active == ctx.me.id() { row.targets().collect() } else { vec![row.active] };
+    let receivers = || row.targets().chain(ctx.follower(row)).collect();
+    let mut peers = if row.active == ctx.me.id() { receivers() } else { vec![row.active] };
     peers
         .retain(|peer| !lineage.compared.contains_key(peer) && ctx.both_speak(peer, WIRE_COMPARES));
     peers

@@ -267,3 +267,53 @@ fn only_the_sole_needed_board_gets_a_direct_link_and_only_while_it_follows() {
         assert_eq!(ledger.direct_target(), None);
     }
 }
+
+/// The ledger of a standby, board 1, and a follower, board 2.
+fn followed() -> (Ledger, [NodeId; 2]) {
+    (Ledger { follower: Some(board(2)), ..needing(&[1]) }, [board(1), board(2)])
+}
+
+#[test]
+fn no_records_are_kept_for_a_follower_without_a_stream() {
+    let (mut ledger, targets) = followed();
+    sync(&mut ledger, 1, at(2, 900));
+    ledger.on_receipt(board(1), at(2, 900), Time(0));
+    ledger.on_receipt(board(2), at(1, 50), Time(0));
+    let kept = |ledger: &Ledger| (ledger.confirmed_by(&targets), ledger.oldest_needed(&targets));
+    assert_eq!(kept(&ledger), (at(1, 50), Some(state(1))));
+    assert_eq!(ledger.take_answer(), Some(1));
+
+    ledger.on_receipt(board(2), None, Time(0));
+    assert_eq!(kept(&ledger), (at(2, 900), Some(state(2))));
+}
+
+#[test]
+fn a_follower_neither_hastens_nor_delays_a_state() {
+    let (mut ledger, _) = followed();
+    let old = Time(0) + SEGMENT_AGE_MIN;
+    sync(&mut ledger, 0, at(1, 900));
+    ledger.on_receipt(board(2), at(1, 0), Time(0));
+    ledger.set_stuck(board(2), at(1, 0));
+    assert!(!ledger.report(Time(0)).wants_state && ledger.report(old).wants_state);
+
+    ledger.set_stuck(board(2), None);
+    ledger.free_bytes = u64::MAX;
+    sync(&mut ledger, 0, at(1, SEGMENT_BYTES + 1));
+    ledger.on_receipt(board(1), at(1, SEGMENT_BYTES + 1), Time(0));
+    assert!(ledger.report(old).wants_state, "only the standby's lag delays it");
+}
+
+#[test]
+fn a_follower_that_was_away_has_an_unknown_lag() {
+    let (mut ledger, _) = followed();
+    let later = Time(0) + Duration::from_secs(60);
+    sync(&mut ledger, 0, at(1, 100));
+    ledger.on_progress(&progress(0, at(1, 200)), Time(0) + Duration::from_secs(1));
+    ledger.on_receipt(board(1), at(1, 200), later);
+    ledger.on_progress(&progress(0, at(1, 300)), later);
+
+    ledger.on_receipt(board(2), at(1, 100), later);
+    assert_eq!(ledger.report(later).behind[1], (board(2), u32::MAX));
+    ledger.on_receipt(board(2), at(1, 200), later);
+    assert_eq!(ledger.report(later).behind[1], (board(2), 1));
+}

@@ -1,12 +1,20 @@
 //! Whether a board could run a service at all, however much capacity it has.
 
+use crate::policy::sites::SITE_LABEL;
 use crate::service::spec::{MAPS_SERVICE, ServiceSpec};
 use crate::state::members::Member;
-use crate::trust::record::{Board, Fidelity};
+use crate::trust::record::{Board, Fidelity, Name};
 
 /// Whether a board meets the requirements of a service file, apart from the capture of process memory.
 pub(crate) fn meets_conditions(spec: &ServiceSpec, member: &Member) -> bool {
-    Requirements { spec, keeps_memory: false, beside: None }.unfit(member).is_none()
+    Requirements { keeps_memory: false, ..Requirements::of(spec, None) }.unfit(member).is_none()
+}
+
+/// Whether a board may be the follower of a service. A condition on the site says where the service runs, and its third
+/// copy is best at another one.
+pub(crate) fn can_follow(spec: &ServiceSpec, member: &Member) -> bool {
+    let anywhere = Requirements { ignores_site: true, ..Requirements::of(spec, None) };
+    !member.record.board.is_witness() && anywhere.unfit(member).is_none()
 }
 
 /// What a service requires of its boards.
@@ -17,11 +25,13 @@ pub(super) struct Requirements<'a> {
     pub(super) keeps_memory: bool,
     /// The board of the active, if another board is chosen.
     beside: Option<&'a Board>,
+    ignores_site: bool,
 }
 
 impl<'a> Requirements<'a> {
     pub(super) fn of(spec: &'a ServiceSpec, beside: Option<&'a Board>) -> Self {
-        Self { spec, keeps_memory: spec.containers().is_some_and(|all| all.memory), beside }
+        let keeps_memory = spec.containers().is_some_and(|all| all.memory);
+        Self { spec, keeps_memory, beside, ignores_site: false }
     }
 
     /// The requirements for the standby of an active on `board`.
@@ -32,8 +42,12 @@ impl<'a> Requirements<'a> {
     /// Why a board cannot run the service. `None` if it can.
     pub(super) fn unfit(self, member: &Member) -> Option<String> {
         let (spec, board) = (self.spec, &member.record.board);
-        let labelled = |wanted| member.record.labels.iter().any(|label| label == wanted);
-        let mut constraints = spec.later.placement.constraints.iter();
+        let labelled = |wanted: &(Name, _)| {
+            (self.ignores_site && *wanted.0 == *SITE_LABEL) || member.record.labels.contains(wanted)
+        };
+        let constraints = spec.later.placement.constraints.iter();
+        let mut constraints =
+            constraints.filter(|it| !(self.ignores_site && it.is_about_label(SITE_LABEL)));
         if let Some(broken) = constraints.find(|it| !it.holds_for(&member.record)) {
             return Some(format!("without `{broken}`"));
         }

@@ -170,7 +170,7 @@ impl Assignment {
     }
 
     /// Whether a process of this epoch may be running.
-    fn may_write(&self) -> bool {
+    pub(super) fn may_write(&self) -> bool {
         self.has_shim() && self.workload.epoch == self.row.epoch
     }
 
@@ -227,6 +227,7 @@ impl Assignment {
 
         log.is_used.then(|| HostedLog {
             need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
+            is_on: logs,
             is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
             wants_state,
             holds_fsyncs: wants_state && log.report.waits_ms > 0,
@@ -474,6 +475,7 @@ impl Failover {
         let Some(assignment) = assignment.filter(|known| known.row.epoch == epoch) else { return };
         let gave_up = assignment.gives_standby_up(ctx, &self.preset);
 
+        assignment.record_follower_lag(ctx);
         assignment.log.was_off |= report.off;
         (assignment.log.report, assignment.log.reported_at) = (report, ctx.now);
         if !assignment.may_write() {

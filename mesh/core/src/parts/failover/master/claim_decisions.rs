@@ -17,6 +17,7 @@ use crate::state::change::{Change, ChangeOf};
 use crate::state::order_id::{OrderId, has_capacity};
 use crate::state::power::PowerRecord;
 use crate::state::table::{CheckpointId, Generation, Row};
+use crate::wire::WIRE_EXTENSIONS;
 use crate::wire::failover::{Claim, Claimed};
 
 /// How often a master scans for rows without a standby. It also scans whenever the table changes.
@@ -320,14 +321,18 @@ impl Failover {
             self.change(row, None);
         }
 
-        if newest.table.has_finished_trials(ctx.directory) {
-            // Each new version of the table drops them. No row changes, so no handover is cancelled.
+        let table = &newest.table;
+        let has_extensions = || ctx.members.below(WIRE_EXTENSIONS).next().is_none();
+        let needs_followers = ctx.followers().changed(table, table).is_some() && has_extensions();
+        if table.has_finished_trials(ctx.directory) || needs_followers {
+            // Each new version of the table updates both. No row changes, so no handover is cancelled.
             let change = Change { id: NO_REQUEST, what: ChangeOf::Rows(Vec::new()), order: None };
             self.notices.push(Notice::Change(Box::new(change)));
         }
 
         self.replace_sick_standbys(ctx, snapshot);
         self.find_better_standbys(ctx, snapshot);
+        self.bring_standbys_home(ctx, snapshot);
         self.find_first_standbys(ctx, snapshot);
         self.roll(ctx, snapshot);
         self.repair(ctx, snapshot);

@@ -10,6 +10,7 @@ use crate::parts::failover::{
 };
 use crate::policy::placement::{Placer, voters_support};
 use crate::policy::protection::Gap;
+use crate::policy::sites::are_apart;
 use crate::state::table::Row;
 use crate::wire::WIRE_COPIES_STOPPED;
 
@@ -24,7 +25,7 @@ pub(in crate::parts::failover) const UNABLE_FIRST: Duration = Duration::from_sec
 pub(in crate::parts::failover) const UNABLE_FOR: Duration = Duration::from_secs(60);
 /// The limit for `UNABLE_FOR`.
 pub(in crate::parts::failover) const UNABLE_FOR_MAX: Duration = Duration::from_secs(1800);
-/// A board must be up for this long before a standby moves to it from the master's board.
+/// A board must be up for this long before a standby that works moves to it.
 const STEADY_AFTER: Duration = Duration::from_secs(30);
 /// How many unusable boards are remembered for one instance.
 pub(super) const SKIPPED_MAX: usize = 32;
@@ -173,17 +174,45 @@ impl Failover {
             !row.lost && (here || is_unfit)
         };
         for row in free_rows(ctx, snapshot).filter(badly_placed) {
-            // A board that has just come back may go again. It is not worth moving a standby there only to
-            // keep it off the master's board.
-            let steady = |node: &NodeId| {
-                let member = ctx.members.get(node);
-                member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
-                    && !ctx.members.is_sick(node)
-            };
             let fit = |node: &NodeId| {
-                row.able == Some(false) || steady(node) && ctx.protection().reads_data(row, node)
+                row.able == Some(false)
+                    || is_steady(ctx, node) && ctx.protection().reads_data(row, node)
             };
             if let Some(node) = self.choose_untried(ctx, snapshot, row, fit) {
+                self.name_standby(ctx, row, node);
+            }
+        }
+    }
+
+    /// As master: an instance with a follower gets a standby at the site of its active again, once a board there is steady.
+    pub(super) fn bring_standbys_home(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        // A move may have chosen the far board on purpose, as its next active.
+        let Some(table) = ctx.table().filter(|_| !self.order_queue.moves_something()) else {
+            return;
+        };
+        for row in free_rows(ctx, snapshot).filter(|row| row.ready && !row.lost) {
+            let is_far = |node: &NodeId| are_apart(ctx.members, [&row.active, node]);
+            let spec = ctx.specs.get(&row.spec).filter(|it| it.wants_follower());
+            let Some(spec) = spec.filter(|_| row.standby.is_some_and(|it| is_far(&it))) else {
+                continue;
+            };
+            let stays = ctx.members.works(&row.active)
+                && !table.is_draining_or_leaving(&row.active)
+                && !self.repairs.moves(&row.service);
+            let fit = |node: &NodeId| {
+                !is_far(node) && is_steady(ctx, node) && ctx.protection().reads_data(row, node)
+            };
+            let has_capacity = |node: &NodeId| {
+                placer(ctx, &self.pending(snapshot)).is_some_and(|mut placer| {
+                    placer.without(&row.instance(), |it| it.can_stand_by((row, spec), node))
+                })
+            };
+            let home = stays.then(|| self.choose_untried(ctx, snapshot, row, fit)).flatten();
+            if let Some(node) = home.filter(has_capacity) {
                 self.name_standby(ctx, row, node);
             }
         }
@@ -310,6 +339,13 @@ impl Failover {
         };
         self.skip_board(ctx, row, node, (duration, why));
     }
+}
+
+/// A board that has just come back may go again. It is not worth moving a standby there that is only badly placed.
+fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    let member = ctx.members.get(node);
+    member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+        && !ctx.members.is_sick(node)
 }
 
 /// A view of the mesh as it will be when the `pending` rows are committed.

@@ -2,7 +2,7 @@
 //!
 //! A board without the program of a service can hold the state, but is unusable when the active dies. So each standby
 //! checks this early, repeats the check occasionally, and reports to the master. A future standby checks before it
-//! fetches anything.
+//! fetches anything. A follower checks too, because that gets it the key and the images, but it reports nothing.
 
 use core::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover, want_spec};
 use crate::service::order::{Instance, SERVING_WHY_BYTES_MAX};
 use crate::state::specs::SpecHash;
-use crate::state::table::Row;
+use crate::state::table::{Row, Table};
 use crate::wire::failover::Claimed;
 
 /// The time between two checks: the program may be installed or removed meanwhile.
@@ -48,18 +48,19 @@ impl Ability {
     }
 }
 
-fn concerns(row: &Row, me: &NodeId) -> bool {
-    [row.standby, row.fill].contains(&Some(*me)) && !row.removing
+fn concerns(table: &Table, row: &Row, me: &NodeId) -> bool {
+    [row.standby, row.fill, table.follower(row)].contains(&Some(*me)) && !row.removing
 }
 
 impl Failover {
-    /// Adopts rows that name this board as standby or future standby.
+    /// Adopts rows that name this board as standby, future standby or follower.
     pub(in crate::parts::failover) fn follow_abilities(&mut self, ctx: &CallContext<'_>) {
         let me = ctx.me.id();
         let Some(newest) = ctx.directory.newest() else { return };
         let table = &newest.table;
-        self.abilities.retain(|instance, _| table.row(instance).is_some_and(|r| concerns(r, &me)));
-        for row in table.rows.iter().filter(|row| concerns(row, &me)) {
+        self.abilities
+            .retain(|instance, _| table.row(instance).is_some_and(|r| concerns(table, r, &me)));
+        for row in table.rows.iter().filter(|row| concerns(table, row, &me)) {
             let (spec, now) = (row.spec, ctx.now);
             let new = || Ability {
                 spec,
@@ -117,7 +118,7 @@ impl Failover {
                 ctx.holdings.disk_of(&instance).fault.is_some_and(|it| it != HealthFault::Full);
             let able = able && !has_failed_disk;
             let is_known = row.standby == Some(ctx.me.id()) && row.able == Some(able);
-            if !is_known {
+            if !is_known && row.targets().any(|node| node == ctx.me.id()) {
                 ability.poll_at = ability.check_at.min(ctx.now + RESEND_INTERVAL);
                 self.claim(ctx, snapshot, &row, Claimed::Able(able));
             }

@@ -1,0 +1,168 @@
+//! A service with three copies. The benchmarks `follower-large` and `follower-slow` measure it on weak boards.
+
+use std::fs;
+
+use hedgerow_testkit::{Board, Lan, board_number, form_mesh, until, until_formed, until_some};
+use serde_json::Value;
+
+use crate::harness::boards::copy_operator;
+use crate::harness::program::{HEDGEROW, assert_contains, file};
+use crate::remedies::{entry, proposed};
+
+/// The board at the other site.
+const OFFICE: usize = 2;
+/// Appends a line whenever a test asks for one. The secret must reach the follower, too.
+const SERVICE: &str = r#"
+name = "a"
+command = ["sh", "-c", "while sleep 0.1; do [ -e ask ] || continue; echo $WORD >> state/lines; sync state/lines; rm ask; done"]
+state = "state"
+env = { WORD = "tulip" }
+replicate.copies = 3
+"#;
+
+struct Sites {
+    lan: Lan,
+    boards: Vec<Board>,
+}
+
+impl Sites {
+    fn new(settings: &str) -> Option<Self> {
+        let lan = Lan::new(3)?;
+        let boards = form_mesh(HEDGEROW, 3, |board, host| {
+            let site = if host == OFFICE { "office" } else { "home" };
+            let text = format!("labels.site = '{site}'\nthresholds.copy_age = '4s'\n");
+            fs::write(board.home.join("hedgerow.toml"), text).unwrap();
+            lan.up(board, host, &format!("pi-{host}"), "sd");
+        });
+        until_formed(&boards);
+        boards[0].json(&["run", &file(&boards[0], &format!("{SERVICE}{settings}"))]);
+
+        let sites = Self { lan, boards };
+        sites.until_followed_by(OFFICE);
+        Some(sites)
+    }
+
+    /// The instance in `ps` on this board, with what only its active knows.
+    fn listed(&self, board: usize) -> Value {
+        self.boards[board].json(&["ps"])[0].clone()
+    }
+
+    fn role(&self, role: &str) -> usize {
+        board_number(&self.boards[OFFICE].instance("a")[role])
+    }
+
+    fn until_followed_by(&self, follower: usize) {
+        until("the follower has caught up", || {
+            let listed = self.listed(OFFICE);
+            let is_close = listed["follower"]["lag_ms"].as_u64().is_some_and(|ms| ms < 2000);
+            listed["ready"] == true
+                && listed["follower"]["board"] == format!("pi-{follower}")
+                && is_close
+        });
+    }
+
+    /// Returns when the fsync of the line is answered.
+    fn append_line(&self, active: usize) {
+        let ask = self.boards[active].home.join("services/a/ask");
+        fs::write(&ask, "").unwrap();
+        until("the line is synced", || !ask.exists());
+    }
+
+    /// Waits until the reported lag says that the follower has all that was written before this call.
+    fn until_nothing_is_missing(&self) {
+        let start = std::time::Instant::now();
+        until("the follower has the writes", || {
+            let waited = start.elapsed().as_millis();
+            // The active learns of a write within a quarter of a second.
+            let lag = self.listed(OFFICE)["follower"]["lag_ms"].as_u64();
+            lag.is_some_and(|ms| u128::from(ms) + 500 < waited)
+        });
+    }
+
+    fn kill(&mut self, board: usize) {
+        self.lan.kill_all(board);
+        self.boards[board].kill();
+    }
+
+    fn lines(&self, board: usize) -> String {
+        until("it runs there", || {
+            let row = self.boards[board].instance("a");
+            row["state"] == "running" && row["active"] == format!("pi-{board}")
+        });
+        self.append_line(board);
+        fs::read_to_string(self.boards[board].home.join("services/a/state/lines")).unwrap()
+    }
+}
+
+#[test]
+fn one_command_continues_on_the_follower_after_the_loss_of_a_site() {
+    for engine in ["log", "folder"] {
+        let Some(mut sites) = Sites::new(&format!("replicate.engine = '{engine}'")) else { return };
+        copy_operator(&sites.boards[0], &sites.boards[OFFICE]);
+        (0..3).for_each(|_| sites.append_line(sites.role("active")));
+        sites.until_nothing_is_missing();
+        (0..OFFICE).for_each(|board| sites.kill(board));
+
+        let office = &sites.boards[OFFICE];
+        let command =
+            until_some("status names the command", || proposed(office, "only-follower").pop());
+        let mut words = Vec::from_iter(command.iter().map(String::as_str));
+        let refusal = office.try_json(&words).failure(2, "not-forced");
+        assert_contains(&refusal, &["of a on pi-2", " ago"]);
+
+        words.push("--force");
+        until("the old lease is over", || office.try_json(&words).code == Some(0));
+        assert_eq!(sites.lines(OFFICE), "tulip\n".repeat(4), "with the engine {engine}");
+    }
+}
+
+#[test]
+fn a_follower_that_is_cut_off_delays_no_fsync_and_is_reported_until_it_has_caught_up() {
+    let Some(sites) = Sites::new("replicate.fsync = 'strict'") else { return };
+    let (active, standby) = (sites.role("active"), sites.role("standby"));
+    assert!(sites.lan.plug(OFFICE, false));
+    (0..3).for_each(|_| sites.append_line(active));
+
+    until("the other board reports it", || {
+        entry(&sites.boards[standby], "follower-behind").is_some()
+    });
+    assert!(sites.listed(standby)["follower"]["lag_ms"].as_u64() > Some(4000));
+    assert_contains(&sites.boards[standby].text(&["ps"]).prose(), &["follower pi-2", "behind"]);
+
+    assert!(sites.lan.plug(OFFICE, true));
+    sites.until_followed_by(OFFICE);
+    until("the problem ends", || entry(&sites.boards[standby], "follower-behind").is_none());
+}
+
+#[test]
+fn the_follower_stands_by_while_a_board_at_home_is_dead() {
+    let Some(mut sites) = Sites::new("") else { return };
+    let (active, standby) = (sites.role("active"), sites.role("standby"));
+    sites.append_line(active);
+    sites.kill(active);
+    until("the follower is the standby", || {
+        let row = sites.boards[OFFICE].instance("a");
+        row["standby"] == "pi-2" && row["ready"] == true
+    });
+    assert_eq!(sites.lines(standby), "tulip\ntulip\n");
+
+    sites.lan.up(&mut sites.boards[active], active, &format!("pi-{active}"), "sd");
+    sites.until_followed_by(active);
+    sites.until_followed_by(OFFICE);
+}
+
+#[test]
+fn a_third_copy_without_a_third_board_is_a_problem_and_other_numbers_are_refused() {
+    let (founder, _guest) = crate::harness::boards::founder_and_guest();
+    for (wrong, advice) in [
+        ("copies = 4", "2 or 3"),
+        ("copies = 1", "spare = 0"),
+        ("copies = 3\nspare = 0", "needs a standby"),
+    ] {
+        let refusal = founder.try_run("a.toml", &SERVICE.replace("copies = 3", wrong));
+        assert!(refusal.code != Some(0) && refusal.err.contains(advice), "{}", refusal.err);
+    }
+
+    founder.run("a.toml", SERVICE);
+    until("status says so", || entry(&founder, "no-follower").is_some());
+}
