@@ -32,12 +32,15 @@
 //!
 //! [`Family::Sick`] adds sick boards, old images and clones to a swarm run (`sick`).
 //! [`Family::Topics`] adds subscribers and streams of messages (`topics`).
+//! [`Family::Followers`] gives the services three copies (`followers`). [`Family::Pair`] has two boards (`pair`).
 
 mod copies;
 mod cued;
 mod extra_faults;
+mod followers;
 mod fsyncs;
 mod jobs;
+mod pair;
 mod placing;
 mod power;
 mod relays;
@@ -120,12 +123,18 @@ pub enum Family {
     Sick,
     /// As `Swarm`, with subscribers and streams of messages.
     Topics,
+    /// As `Swarm`, `Fsync` or `Sick`, with three copies of each service.
+    Followers,
+    /// Two boards, mostly with a witness, whatever number is asked for.
+    Pair,
 }
 
 impl Family {
     /// The family with this name.
     pub fn named(name: &str) -> Option<Self> {
-        let other = [Self::Sick, Self::Topics].into_iter().find(|it| it.name() == name);
+        let other = [Self::Sick, Self::Topics, Self::Followers, Self::Pair]
+            .into_iter()
+            .find(|it| it.name() == name);
         Schedule::named(name).map(Self::Basic).or(other)
     }
 
@@ -135,6 +144,8 @@ impl Family {
             Self::Basic(schedule) => schedule.name(),
             Self::Sick => "sick",
             Self::Topics => "topics",
+            Self::Followers => "followers",
+            Self::Pair => "pair",
         }
     }
 
@@ -144,6 +155,8 @@ impl Family {
             Self::Basic(schedule) => plan(seed, boards, schedule),
             Self::Sick => sick::plan(seed, boards),
             Self::Topics => topics::plan(seed, boards),
+            Self::Followers => followers::plan(seed, boards),
+            Self::Pair => pair::plan(seed),
         }
     }
 }

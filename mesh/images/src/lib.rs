@@ -22,6 +22,8 @@ mod free_space;
 #[doc(hidden)]
 pub mod fuzz;
 mod health;
+#[doc(hidden)]
+pub mod hot;
 mod recipe;
 mod refusals;
 mod registry;

@@ -38,6 +38,8 @@ mod sync_gaps;
 pub(crate) mod undo;
 mod uploads;
 mod usage;
+#[cfg(feature = "containers")]
+mod warm;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -278,6 +280,8 @@ impl Services {
         spawn(client.clone().replicate_undo_states());
         spawn(client.clone().scrub_monthly());
         spawn(client.clone().keep_history());
+        #[cfg(feature = "containers")]
+        hedgerow_sys::tasks::spawn(client.clone().keep_warm());
         self.assignments.start(client);
     }
 

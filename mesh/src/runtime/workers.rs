@@ -296,7 +296,7 @@ impl Workers {
     }
 
     /// The shim of an instance that runs.
-    pub(super) fn shim(&self, instance: &Instance) -> Option<Pid> {
+    pub(crate) fn shim(&self, instance: &Instance) -> Option<Pid> {
         self.all().get(instance)?.shared.shim()
     }
 

@@ -27,6 +27,9 @@ pub mod mounts;
 #[doc(hidden)]
 #[cfg_attr(target_os = "macos", path = "os/macos.rs")]
 pub mod os;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod page_cache;
 #[doc(hidden)]
 pub mod places;
 #[doc(hidden)]

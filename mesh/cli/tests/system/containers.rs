@@ -20,6 +20,7 @@ mod shells;
 mod sqlite;
 mod supervisor;
 mod volumes;
+mod warm;
 
 use std::fs;
 

@@ -33,6 +33,12 @@ pub(super) enum OtherMemory {
 }
 
 impl Node {
+    /// The memory that the boards of an instance keep for it.
+    #[doc(hidden)]
+    pub fn reserved_bytes(&self, instance: &crate::service::order::Instance) -> u64 {
+        u64::from(self.directory.need(instance).unwrap_or_default().memory_mib()) << 20
+    }
+
     pub(super) fn on_other_memory(&mut self, now: Time, bytes: u64, out: &mut Effects) {
         let (record, measured) = (self.me.record(), mib(bytes));
         let tolerance = Capacity::of(record).total_mib / TOLERANCE_DIVISOR;

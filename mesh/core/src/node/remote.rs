@@ -53,7 +53,7 @@ impl Node {
         let table = self.directory.newest().map(|newest| &newest.table);
         let rows = table.map_or(&[][..], |table| table.rows_of(&task.service));
         let is_allowed = match task.verb {
-            Verb::GetUpload => table
+            Verb::GetUpload | Verb::GetHotBlocks => table
                 .and_then(|table| table.find(&task.service))
                 .is_some_and(|row| row.active == from || row.standby == Some(from)),
             Verb::Describe | Verb::ListUndo | Verb::GetTelemetry => true,

@@ -111,6 +111,8 @@ pub enum Verb {
     GetUsage,
     /// Empty one of its volumes, or discard the files that its containers have outside of volumes.
     Reset,
+    /// List the parts of its images that it has used.
+    GetHotBlocks,
 }
 
 impl ServiceTask {
@@ -192,7 +194,7 @@ impl Access {
                 Verb::Describe | Verb::Restart | Verb::PutState | Verb::CompareFiles => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
-                Verb::DescribePaths | Verb::UseHistory | Verb::Reset => true,
+                Verb::DescribePaths | Verb::UseHistory | Verb::Reset | Verb::GetHotBlocks => true,
             },
             Task::Control => self != Self::Off,
         }

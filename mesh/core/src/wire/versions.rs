@@ -180,3 +180,8 @@ pub(crate) const WIRE_SURVIVES_WITH_WITNESS: u16 = 6;
 /// A third board follows an instance.
 /// Below: a board is no follower. As master it names none, and as active it sends none the data.
 pub(crate) const WIRE_FOLLOWERS: u16 = 6;
+
+/// An active lists the parts of its images that a service has used.
+/// Below: its standby reads them only at a takeover.
+#[doc(hidden)]
+pub const WIRE_HOT_BLOCKS: u16 = 6;

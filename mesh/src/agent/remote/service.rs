@@ -22,6 +22,8 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
     match task.verb {
         Verb::Describe => answer(&client.details_here().await.map_err(failed)?, channel).await,
         Verb::DescribePaths => answer(&client.describe_paths(task.service).await, channel).await,
+        #[cfg(feature = "containers")]
+        Verb::GetHotBlocks => answer(&client.hot_blocks(task.service).await, channel).await,
         Verb::GetTelemetry => match details(&task)? {
             Request::Present => answer(&client.report_here().await.map_err(failed)?, channel).await,
             Request::Past(past) => {

@@ -105,6 +105,11 @@ impl Images {
         self.folder.exists().then(|| self.store().ok()?.volumes_of(digest))?
     }
 
+    /// The folder with the files of an image, if that is here. Blocks.
+    pub(crate) fn root_of(&self, digest: &str) -> Option<PathBuf> {
+        Some(self.store().ok()?.get(digest)?.root)
+    }
+
     /// Packs files of this board, so that all boards can get them from here. Blocks.
     pub(crate) fn pack(&self, path: &Path) -> Result<Seed, ImageError> {
         let packed = self.store().and_then(|store| store.pack_files(path));
