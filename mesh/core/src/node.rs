@@ -5,6 +5,7 @@
 
 mod accessors;
 mod capacity;
+mod carrier;
 mod clones;
 mod commands;
 mod compatibility;
@@ -177,6 +178,7 @@ impl Node {
                 }
             }
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
+            Input::Carrier(has_carrier) => self.on_carrier(now, has_carrier, out),
             Input::KnownClone => self.is_known_clone = true,
             Input::Paths(update) => self.on_paths(now, update, out),
             Input::Health(sample) => self.judge_health(now, Some(sample), out),

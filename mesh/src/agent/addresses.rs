@@ -40,6 +40,8 @@ pub(super) struct Interfaces {
     known: BTreeMap<IpAddr, Usefulness>,
     /// Every address, with the length of its prefix.
     pub(super) networks: Vec<(IpAddr, u8)>,
+    /// Whether the board has network cards, and none of them has a link.
+    pub(super) lacks_carrier: bool,
 }
 
 impl Interfaces {

@@ -11,7 +11,7 @@ use hedgerow_core::trust::record::{NodeRecord, Reachability};
 use hedgerow_core::wire::gossip::Liveness;
 use hedgerow_network::publish::{Folders, Places, Tunnels};
 use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::addresses::Interfaces;
@@ -34,6 +34,8 @@ pub(crate) struct Planner {
     reading: JoinSet<Interfaces>,
     /// The interfaces may have changed since the running request began.
     read_again: bool,
+    link_changed: Arc<Notify>,
+    _link_watcher: JoinSet<()>,
 }
 
 impl Planner {
@@ -50,7 +52,11 @@ impl Planner {
         let tunnels =
             Tunnels::new(swarm.subscribe(), published, endpoints.subscribe(), supervisors);
         let plan = Plan { settings, ..Plan::default() };
+        let (link_changed, mut link_watcher) = (Arc::<Notify>::default(), JoinSet::new());
+        link_watcher.spawn(Interfaces::watch_links(link_changed.clone()));
         Self {
+            link_changed,
+            _link_watcher: link_watcher,
             tunnels,
             announce,
             plan,
@@ -70,17 +76,23 @@ impl Planner {
         }
     }
 
-    /// Waits for the answer to [`Planner::read_interfaces`]. Returns `None` at once if nothing was asked.
+    /// Waits for the answer to [`Planner::read_interfaces`], which a changed link causes too.
     pub(super) async fn interfaces(&mut self) -> Option<Interfaces> {
-        let read = self.reading.join_next().await?;
-        if self.read_again {
-            self.read_interfaces();
+        loop {
+            tokio::select! {
+                () = self.link_changed.notified() => self.read_interfaces(),
+                Some(read) = self.reading.join_next() => {
+                    if self.read_again {
+                        self.read_interfaces();
+                    }
+                    return read.ok();
+                }
+            }
         }
-        read.ok()
     }
 
     /// Inspects the network of this board. Returns the facts for its record.
-    pub(super) fn survey(&mut self, swarm: &Swarm, interfaces: Interfaces) -> [Input; 2] {
+    pub(super) fn survey(&mut self, swarm: &Swarm, interfaces: Interfaces) -> [Input; 3] {
         let seen = swarm.seen();
         let listening = interfaces.reachable(swarm.listen_addresses());
         let mut all = self.announce.clone();
@@ -103,6 +115,7 @@ impl Planner {
             (false, false) => 1,
         };
         [
+            Input::Carrier(!interfaces.lacks_carrier),
             Input::Addresses(List::capped(all.iter().map(|address| Text::capped(address)))),
             Input::Paths(PathEvent::Own { reachability: seen.reachability, link_cost }),
         ]

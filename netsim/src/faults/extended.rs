@@ -25,6 +25,8 @@ pub(crate) enum Extended {
     },
     /// The board's sensors say that its processes wait for memory most of the time.
     MemoryPressure { node: BoardIndex },
+    /// The board reports that its network card has no link. Only a partition cuts it off.
+    NoCarrier { node: BoardIndex },
     /// The computer shuts down, and its agent starts again `ms` later.
     Reboot { node: BoardIndex, ms: u32 },
     /// An image of the whole card is taken.
@@ -64,6 +66,7 @@ impl Extended {
     pub(crate) const NAMES: [&str; 10] = [
         "sick-disk",
         "memory-pressure",
+        "no-carrier",
         "reboot",
         "take-image",
         "boot-image",
@@ -77,6 +80,7 @@ impl Extended {
         match self {
             Self::SickDisk { .. } => "sick-disk",
             Self::MemoryPressure { .. } => "memory-pressure",
+            Self::NoCarrier { .. } => "no-carrier",
             Self::Reboot { .. } => "reboot",
             Self::TakeImage { .. } => "take-image",
             Self::BootImage { .. } => "boot-image",
@@ -104,6 +108,7 @@ impl Extended {
         match self {
             Self::SickDisk { node, .. }
             | Self::MemoryPressure { node }
+            | Self::NoCarrier { node }
             | Self::Stream { node, .. }
             | Self::Reboot { node, .. }
             | Self::TakeImage { node }
@@ -164,6 +169,7 @@ mod tests {
         let faults = [
             Extended::SickDisk { node: 1, how: Sickness::ReadOnly, unreported: true },
             Extended::MemoryPressure { node: 1 },
+            Extended::NoCarrier { node: 1 },
             Extended::Reboot { node: 1, ms: 5 },
             Extended::TakeImage { node: 1 },
             Extended::BootImage { node: 1 },

@@ -68,6 +68,10 @@ impl World {
                 );
                 self.runs(node)
             }
+            Extended::NoCarrier { node } => {
+                self.wake(node, Wake::Input(Box::new(Input::Carrier(false))));
+                self.runs(node)
+            }
             Extended::TakeImage { node } => self.save_card(node),
             Extended::BootImage { node } => self.restore_card(node),
             Extended::Clone { node, onto } => self.clone_running_board(node, onto),
@@ -95,6 +99,9 @@ impl World {
             | Extended::Stream { .. }
             | Extended::ThreeCopies
             | Extended::ByRole(_) => {}
+            Extended::NoCarrier { node } => {
+                self.wake(node, Wake::Input(Box::new(Input::Carrier(true))))
+            }
             Extended::BootImage { node } => self.switch_on_if_wanted(node),
             Extended::Clone { onto, .. } => {
                 self.cut_power(onto);

@@ -173,3 +173,19 @@ fn has_entry(board: &Board, list: &str, code: &str) -> bool {
 fn copy_folder(from: &Path, to: &Path) {
     assert!(Command::new("cp").args(["-a", "-x"]).args([from, to]).status().unwrap().success());
 }
+
+#[test]
+fn a_voter_without_a_cable_does_not_take_the_service_of_the_other_board() {
+    let Some((lan, founder, guest)) = pair_on_lan("") else { return };
+    founder.json(&["failover", "a"]);
+    until("it has moved", || runs_on(&founder, "pi-1") && is_ready(&founder));
+    let epoch = founder.ps()[0]["epoch"].clone();
+
+    assert!(lan.plug(0, false));
+    until("the other board counts as down", || has_entry(&founder, "problems", "board-down"));
+    // A takeover would be due by now. A correct program passes with any pause.
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    assert!(lan.plug(0, true));
+    until("it continues", || runs_on(&guest, "pi-1") && is_ready(&guest) && is_ready(&founder));
+    assert_eq!(founder.ps()[0]["epoch"], epoch);
+}

@@ -223,6 +223,9 @@ pub enum Input {
     /// The last drill of each copy on this board. Also given at the start, so that the first record has the failures.
     #[doc(hidden)]
     Drills(Vec<DrillResult>),
+    /// Whether any network card of this board has a link. Given at once after a change, and repeated.
+    #[doc(hidden)]
+    Carrier(bool),
 }
 
 /// Something that the driver must do.

@@ -119,6 +119,9 @@ impl Node {
         let (Parts { membership, failover, copies, .. }, mut ctx) = self.ctx(now, out);
         membership.on_admitted(&mut ctx, peer, record, joined);
         failover.on_linked(peer, now);
+        if !ctx.links.is_local(&peer) {
+            failover.on_remote_peer(now);
+        }
         copies.on_linked(&peer, now);
         self.compare_again(now, &peer, out);
     }

@@ -92,6 +92,7 @@ pub struct Failover {
     ending: BTreeMap<Instance, Epoch>,
     /// The instances that this board stands by for.
     standby_watches: BTreeMap<Instance, StandbyWatch>,
+    carrier: standby::carrier::Carrier,
     /// Whether this board could start the instances for which it is the standby or the future standby.
     abilities: BTreeMap<Instance, Ability>,
     /// The promises to actives.
@@ -265,6 +266,7 @@ impl Failover {
             found: BTreeMap::new(),
             ending: BTreeMap::new(),
             standby_watches: BTreeMap::new(),
+            carrier: Default::default(),
             abilities: BTreeMap::new(),
             granted: BTreeMap::new(),
             link_delays: BTreeMap::new(),

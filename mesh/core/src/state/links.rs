@@ -17,6 +17,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::io::Effect;
+use crate::policy::paths::ip_in;
 use crate::trust::ticket::{ADDRESSES_MAX, Address};
 
 /// The most peers in the table: connected, wanted, or remembered after a failure.
@@ -99,6 +100,12 @@ impl Links {
     /// Whether `peer` has passed `hello` and can be sent anything.
     pub fn is_usable(&self, peer: &NodeId) -> bool {
         self.peers.get(peer).is_some_and(|link| link.phase == Phase::Admitted)
+    }
+
+    /// Whether the last connection to `peer` has stayed inside this computer.
+    pub(crate) fn is_local(&self, peer: &NodeId) -> bool {
+        let address = self.peers.get(peer).and_then(|link| link.address.as_ref());
+        address.and_then(|address| ip_in(address)).is_some_and(|ip| ip.is_loopback())
     }
 
     /// Whether this node has asked for a connection to `peer` and does not have it yet.

@@ -15,7 +15,12 @@ impl Interfaces {
             IfAddr::V6(address) => (it.ip(), address.prefixlen),
         });
         let known = all.iter().map(|it| (it.ip(), kind_of(it)));
-        Self { known: known.collect(), networks: networks.collect() }
+        Self { known: known.collect(), networks: networks.collect(), lacks_carrier: false }
+    }
+
+    /// A Mac runs no services, so it needs no such events.
+    pub(in crate::agent) async fn watch_links(_changed: std::sync::Arc<tokio::sync::Notify>) {
+        std::future::pending().await
     }
 }
 

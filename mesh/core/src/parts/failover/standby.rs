@@ -5,6 +5,7 @@
 //! table row that the master then commits allows the start (rule `votes-decide`).
 
 pub(super) mod ability;
+pub(super) mod carrier;
 
 use core::time::Duration;
 
@@ -134,7 +135,10 @@ impl Failover {
     /// Returns the state to start from, if this board should ask for the instance now. Also sets the next check.
     fn prepare_takeover(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> Option<CheckpointId> {
         let instance = row.instance();
-        let free_at = self.may_take_at(row);
+        let mut free_at = self.may_take_at(row);
+        if !ctx.links.is_local(&row.active) && !row.lost {
+            free_at = free_at.max(self.carrier_explains_until(self.last_contact(row)));
+        }
         let heartbeat = self.granted_times(row).heartbeat;
         let is_unable = self.unable(&instance).is_some();
         let watch = self.standby_watches.get_mut(&instance)?;
