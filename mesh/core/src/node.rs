@@ -3,6 +3,7 @@
 //! The node itself handles its phases (starting, running, left, halted) and the admission of peers. The node ignores
 //! everything from a peer until the `hello` of that peer was accepted. All later messages go to a part.
 
+mod abdication;
 mod accessors;
 mod capacity;
 mod carrier;
@@ -490,6 +491,7 @@ impl Node {
             Message::Publication(publication) => match Direct::inside(&publication) {
                 Some(Direct::Comparison(theirs)) => self.on_comparison(now, from, &theirs, out),
                 Some(Direct::Table(table)) => authority.on_returned_table(&mut ctx, from, *table),
+                Some(Direct::Abdication(of)) => self.on_abdication(now, from, of, out),
                 Some(Direct::UndoneRow(row)) => {
                     failover.restore_undone_takeover(&mut ctx, &snapshot, from, *row);
                 }

@@ -155,6 +155,7 @@ impl World {
         mut effects: hedgerow_core::interface::effects::Effects,
     ) {
         let count = effects.as_slice().len();
+        self.note_abdication(board);
         for effect in effects.drain() {
             self.effect(board, effect);
         }

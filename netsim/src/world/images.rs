@@ -44,6 +44,8 @@ pub(super) struct Cards {
     written: BTreeMap<BoardIndex, Card>,
     /// For each board that has forgotten a term or a table: the other voters that it knew.
     witnesses: BTreeMap<BoardIndex, Vec<NodeId>>,
+    /// Each board that has abdicated since its last start, and its partner.
+    abdicated: BTreeMap<BoardIndex, NodeId>,
 }
 
 impl World {
@@ -179,8 +181,22 @@ impl World {
         }
     }
 
+    /// The only voter has abdicated without a record of that (rule `sick-voter-abdicates`). So its next start may be like one
+    /// from an old image.
+    pub(super) fn note_abdication(&mut self, board: BoardIndex) {
+        let node = self.boards[usize::from(board)].node.as_ref();
+        if let Some(partner) = node.and_then(|node| node.authority().abdicated_for()) {
+            self.cards.abdicated.insert(board, partner);
+        }
+    }
+
     /// A voter that has forgotten its votes acts like a second board with its key, unless the other voters tell it.
     fn excuse_forgotten_votes(&mut self, board: BoardIndex) {
+        if self.cards.abdicated.remove(&board).is_some_and(|partner| !self.can_testify(&partner)) {
+            // It acts like a voter that an operator has wrongly declared gone.
+            self.watch.excuse(Fault::RecoverMesh { node: board, dead: Vec::new() }.may_break());
+        }
+
         let Some(others) = self.cards.witnesses.remove(&board) else { return };
         if others.is_empty() || !others.iter().all(|voter| self.can_testify(voter)) {
             self.watch.excuse(Fault::BROKEN_BY_FORGOTTEN_VOTES);

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, Lan, temp_dir, until};
+use hedgerow_testkit::{Board, Hardware, Health, Lan, Unflushed, WeakMesh, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -188,4 +188,29 @@ fn a_voter_without_a_cable_does_not_take_the_service_of_the_other_board() {
     assert!(lan.plug(0, true));
     until("it continues", || runs_on(&guest, "pi-1") && is_ready(&guest) && is_ready(&founder));
     assert_eq!(founder.ps()[0]["epoch"], epoch);
+}
+
+#[test]
+fn the_other_board_continues_by_itself_when_the_card_of_the_voter_fails() {
+    let Some(mut mesh) = WeakMesh::new(HEDGEROW, &[Hardware::default(); 2]) else { return };
+    mesh.start(&[]);
+    let script = "while sleep 0.2; do date +%N >> state/time; sync state/time; done";
+    let text = format!("name = 'a'\ncommand = ['sh', '-c', '{script}']\nstate = 'state'");
+    mesh.boards[0].run("a.toml", &text);
+    until("it has a copy", || is_ready(&mesh.boards[0]));
+    if !runs_on(&mesh.boards[0], "pi-0") {
+        mesh.boards[0].json(&["failover", "a"]);
+    }
+    until("the voter runs it", || runs_on(&mesh.boards[1], "pi-0") && is_ready(&mesh.boards[1]));
+
+    mesh.card(0).set_health(Health::WritesFail);
+    until("the other board continues", || {
+        decides(&mesh.boards[1], "pi-1") && runs_on(&mesh.boards[1], "pi-1")
+    });
+
+    // The card has nothing of that move.
+    mesh.cut_power(&[0], Unflushed::Lost);
+    mesh.boot(0);
+    until("the former voter follows", || runs_on(&mesh.boards[0], "pi-1"));
+    assert!(decides(&mesh.boards[1], "pi-1"));
 }

@@ -80,7 +80,7 @@ impl Node {
 
     /// Carries out a forced recovery on this board, since there is no master to ask. None for any other
     /// order.
-    fn recover_mesh(
+    pub(super) fn recover_mesh(
         &mut self,
         now: Time,
         order: &SignedOrder,

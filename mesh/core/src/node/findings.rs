@@ -25,6 +25,7 @@ impl Node {
             }
             findings.extend(words::health::findings(member, &self.members, table, terms));
         }
+        findings.extend(self.abdication_finding(terms));
         findings.extend(self.carrier_finding());
         findings.extend(self.setback_findings(terms));
         findings

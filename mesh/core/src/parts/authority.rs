@@ -28,6 +28,7 @@
 //! Votes and leases alone decide here; [`promises`](crate::base::promises) has their arithmetic. Gossip is only a
 //! hint.
 
+mod abdication;
 mod candidate;
 pub mod changes;
 mod departure;
@@ -70,7 +71,7 @@ pub use crate::interface::journal::VoterState as Remembered;
 use crate::interface::journal::{Record, VoterState};
 use crate::state::change::{Change, Verdict};
 use crate::state::specs::SpecHash;
-use crate::state::table::{Table, Version};
+use crate::state::table::{Generation, Table, Version};
 use crate::state::voters::SignedTable;
 
 /// The shortest time between two attempts to be elected: two fsyncs on a good disk and some round trips (rule
@@ -109,6 +110,10 @@ pub struct Authority {
     /// The time at which the next heartbeat of that master is overdue.
     master_due: Time,
     outage: outage::Outage,
+    /// As master: since when the journal cannot be written.
+    disk_failed_at: Option<Time>,
+    /// The generation in which this board has abdicated, and for which partner.
+    abdication: Option<(Generation, NodeId)>,
     supported: support::Supported,
     holders: support::Holders,
     /// After a restart: the end of the longest promise that this node may have forgotten.
@@ -185,6 +190,8 @@ impl Authority {
             master: None,
             master_due: now,
             outage: outage::Outage::default(),
+            disk_failed_at: None,
+            abdication: None,
             supported: BTreeMap::new(),
             restart_wait_until: promise.until(),
             partner_wait_until: Time::default(),
@@ -270,7 +277,9 @@ impl Authority {
         self.want_specs(ctx);
 
         let is_due = ctx.now >= self.next_attempt;
-        if is_due && self.may_ask_for_votes(ctx) {
+        if is_due && let Some(partner) = self.abdicated_for() {
+            self.send_abdication(ctx, partner);
+        } else if is_due && self.may_ask_for_votes(ctx) {
             self.ask_for_votes(ctx);
         } else if is_due {
             self.next_attempt = ctx.now + RETRY_MAX;

@@ -11,7 +11,7 @@ use crate::base::id::{NodeId, PublicKey};
 use crate::interface::lineage::Position;
 use crate::service::order::Instance;
 use crate::state::lineage::{Extent, FORKS_MAX, Fork};
-use crate::state::table::{Row, Table};
+use crate::state::table::{Generation, Row, Table};
 
 const PUBLISHER: NodeId = PublicKey(*b"hedgerow: a message for one peer");
 
@@ -23,6 +23,8 @@ pub(crate) enum Direct {
     Table(Box<Table>),
     /// To the master, from its partner: a row that made the partner the active, and that the newest table has forgotten.
     UndoneRow(Box<Row>),
+    /// From the only voter to its partner: it decides nothing more in this generation.
+    Abdication(Generation),
 }
 
 /// The active and a board with a copy tell each other how much data they have.

@@ -177,6 +177,10 @@ pub(crate) const WIRE_REPAIRS: u16 = 6;
 /// Below: a board refuses that order, so nobody gives it.
 pub(crate) const WIRE_SURVIVES_WITH_WITNESS: u16 = 6;
 
+/// The only voter abdicates when its disk fails, and its partner continues.
+/// Below: the voter stays master, and no service can move.
+pub(crate) const WIRE_ABDICATES: u16 = 6;
+
 /// A third board follows an instance.
 /// Below: a board is no follower. As master it names none, and as active it sends none the data.
 pub(crate) const WIRE_FOLLOWERS: u16 = 6;

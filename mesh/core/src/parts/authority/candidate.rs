@@ -20,7 +20,8 @@ impl Authority {
     }
 
     pub(super) fn may_be_master(&self, ctx: &CallContext<'_>) -> bool {
-        self.table.electorate().contains(&ctx.me.id()) && ctx.me.record().board.durable
+        let is_voter = self.table.electorate().contains(&ctx.me.id());
+        is_voter && ctx.me.record().board.durable && self.abdicated_for().is_none()
     }
 
     /// Begins an election with a PreVote for the next term. The term itself rises only when a majority agrees.

@@ -27,6 +27,10 @@ const SERVICES_MOVE_MAX: Duration = Duration::from_secs(20);
 impl Authority {
     /// Checks whether the voters should change, and starts the change as soon as it can succeed.
     pub(super) fn govern(&mut self, ctx: &mut CallContext<'_>) {
+        if self.abdicate_if_sick(ctx) {
+            return;
+        }
+
         // The only vote is moving, and only its receiver can end that move (rule `vote-moves-first`).
         if self.vote_receiver(ctx).is_some() {
             self.hand_over(ctx);

@@ -51,7 +51,8 @@ impl Authority {
         if newest.voters.is_empty() {
             return Err(NotRecovered::NoTable);
         }
-        if newest.is_majority(|node| !dead.contains(node)) {
+        let has_abdicated = self.abdicated_for().is_some_and(|partner| dead.contains(&partner));
+        if newest.is_majority(|node| !dead.contains(node)) && !has_abdicated {
             return Err(NotRecovered::EnoughLive);
         }
 
