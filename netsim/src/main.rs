@@ -82,6 +82,7 @@ enum Command {
         /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. fsync: swarm with the
         /// write log. scale: swarm with services that scale. power: as scale, and boards sleep, wake and are cycled.
         /// sick: swarm with sick disks, old images and clones. topics: swarm with streams of messages.
+        /// followers: services with three copies. pair: two boards, mostly with a witness.
         #[arg(long, default_value = "swarm", value_parser = schedule)]
         schedule: Family,
         /// Continues after a failure.
@@ -518,7 +519,7 @@ fn seeds(text: &str) -> Result<Range<u64>> {
 
 fn schedule(text: &str) -> Result<Family> {
     Family::named(text).with_context(|| {
-        format!("{text}: the schedules are swarm, chaos, fsync, scale, power, sick and topics")
+        format!("{text}: the schedules are swarm, chaos, fsync, scale, power, sick, topics, followers and pair")
     })
 }
 
