@@ -54,7 +54,8 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
     // While it is open, no other file gets its inode.
     let held = File::open(private.join("data")).unwrap();
     let refused = cluster.boards[0].try_json(&["recover", "notes", "--from", &second.to_string()]);
-    assert!(refused.failure(2, "not-forced").contains(&format!("of notes on {second} is of 2")));
+    let said = refused.failure(2, "not-forced");
+    assert!(said.contains(&format!("of notes on {second} ")) && said.contains(" ago"), "{said}");
     cluster.cut_power(first);
     assert!(exported(&cluster.boards[first], &["--at", &at]) == old);
     assert!(exported(&cluster.boards[first], &[]) == new);
