@@ -68,7 +68,9 @@ impl Authority {
         let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
         // After a power cut, this voter knows only from its disk which tables it must defer.
         let is_durable = self.durable >= self.holders.since;
-        if !is_voter || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
+        // The partner begins its generation without this voter, so no promise made here would hold.
+        let has_vote = is_voter && self.abdicated_for().is_none();
+        if !has_vote || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
             return None;
         }
 
