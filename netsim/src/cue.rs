@@ -62,7 +62,7 @@ impl Cue {
         }
         match (&self.act, seen.what) {
             (Act::Writes(name), what) => {
-                what.record().is_some_and(|(_, r)| record_name(r) == *name)
+                what.record().is_some_and(|(_, r)| record_name(r) == *name && !r.is_without_claim())
             }
             (Act::Sends(name), SimEvent::Sent(Effect::Send { message, .. }, _)) => {
                 is_called(message, name)

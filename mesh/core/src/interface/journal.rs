@@ -222,6 +222,21 @@ pub struct VoterState {
     pub lease_ms: u32,
 }
 
+impl Record {
+    /// Says that no claim has made the standby of this row ready, until a [`Record::Vouched`] follows.
+    ///
+    /// The revision is inverted. So release 0.4.0 can read the record, and finds that it is about no row.
+    pub(crate) fn without_claim(row: &Row) -> Self {
+        Self::Vouched { instance: row.instance(), revision: !row.revision }
+    }
+
+    /// Whether this record says that no claim has been made.
+    #[doc(hidden)]
+    pub fn is_without_claim(&self) -> bool {
+        matches!(self, Self::Vouched { revision, .. } if revision.leading_ones() > 0)
+    }
+}
+
 /// An instance whose row names this board, as remembered across restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KnownAssignment {
@@ -250,6 +265,11 @@ impl KnownAssignment {
             failed_trial: None,
             vouched: None,
         }
+    }
+
+    /// Whether the row has [`Record::without_claim`]. Release 0.4.0 may have sent a claim that its journal lacks.
+    pub(crate) fn is_without_claim(&self) -> bool {
+        self.vouched == Some(!self.row.revision)
     }
 
     fn records(&self) -> Vec<Record> {

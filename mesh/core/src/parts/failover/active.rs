@@ -156,7 +156,7 @@ impl Failover {
 
     /// Restores an assignment from the journal: the instance may still run under its shim.
     pub(crate) fn reload(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
-        let instance = known.row.instance();
+        let (instance, is_without_claim) = (known.row.instance(), known.is_without_claim());
         let mut assignment = Assignment::new(known.row, ctx.now);
 
         assignment.durable.assigned = Some(assignment.row.epoch);
@@ -166,6 +166,7 @@ impl Failover {
         assignment.released = known.released;
         assignment.switching = known.switching;
         assignment.log.vouched = known.vouched;
+        assignment.sole.may_lack_claim = !is_without_claim;
         assignment.log.is_recovered = self.recoveries.has_led_to(&assignment.row);
         assignment.trial = Trial::reload(known.failed_trial, &assignment.row);
 
@@ -188,9 +189,7 @@ impl Failover {
             return false;
         }
 
-        // Nothing starts under a new epoch before this record is durable (rule `epoch-durable-first`).
-        let promise = DurablePromise::Assigned(instance.clone(), row.epoch);
-        ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(promise));
+        persist_row(ctx, &row);
         self.record_split(ctx, &instance);
         let is_new_epoch = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let is_recovered = self.recoveries.has_led_to(&row);
@@ -204,6 +203,7 @@ impl Failover {
         let is_new_order = known.as_ref().is_some_and(|known| known.spec != row.spec);
         let was_sole = known.as_ref().is_some_and(|it| sole::may_allow_running_alone(ctx, it));
         assignment.sole.on_row(was_sole, is_new_order);
+        assignment.persist_no_claim(ctx, known.as_ref(), &row);
         let was_saving = (is_new_order || row.retiring) && assignment.save_again();
         let standby_spec = self.abilities.get(&instance).map(|ability| ability.spec);
         assignment.update_trial(ctx, &row, is_new_epoch, standby_spec);
@@ -777,6 +777,12 @@ impl Assignment {
             }
         }
     }
+}
+
+/// Nothing starts under a new epoch before this record is durable (rule `epoch-durable-first`).
+fn persist_row(ctx: &mut CallContext<'_>, row: &Row) {
+    let promise = DurablePromise::Assigned(row.instance(), row.epoch);
+    ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(promise));
 }
 
 /// Cancels the handover if `row` ends it, and returns whether it has. A handover that has killed the service, or has

@@ -8,7 +8,9 @@ use core::time::Duration;
 
 use super::Assignment;
 use crate::base::machine::Time;
+use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
+use crate::parts::ops::Purpose;
 use crate::service::spec::ServiceSpec;
 use crate::state::table::Row;
 use crate::wire::WIRE_RUNS_ALONE;
@@ -26,6 +28,8 @@ pub(in crate::parts::failover) struct Sole {
     may_return: bool,
     /// Whether that row has another order. A new version without data would let the master replace this board.
     pub(super) has_other_order: bool,
+    /// Whether an earlier process may have claimed the standby of this row as ready, without a record of that.
+    pub(super) may_lack_claim: bool,
     /// The shim may have a lease until this time that nobody has granted.
     pub(super) ungranted_until: Time,
 }
@@ -49,8 +53,28 @@ impl Assignment {
     fn is_sole(&self, has_log: bool) -> bool {
         let switches = self.is_switching() || self.is_recording_switch(self.row.revision);
         // Only with the log does the journal have each claim that makes a standby ready.
-        let is_unready = has_log && !self.standby_may_take() && !switches;
+        let has_each_claim = has_log && !self.sole.may_lack_claim;
+        let is_unready = has_each_claim && !self.standby_may_take() && !switches;
         self.row.standby.is_none() || is_unready
+    }
+
+    /// Persists that no claim about a new row has been made, so that this board may run it alone after a restart.
+    pub(super) fn persist_no_claim(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        known: Option<&Row>,
+        row: &Row,
+    ) {
+        // A recovered table repeats the revision in a new generation, and a claim about that revision stays valid.
+        if known.is_some_and(|known| (known.epoch, known.revision) == (row.epoch, row.revision)) {
+            return;
+        }
+
+        self.sole.may_lack_claim = false;
+        if row.standby.is_some() && may_allow_running_alone(ctx, row) {
+            ctx.persist(Record::without_claim(row), Purpose::Memory);
+            self.log.vouch_durable = None;
+        }
     }
 
     /// Whether a claim may make the standby ready. The order says whether the journal must have such a claim.
@@ -114,7 +138,10 @@ pub(in crate::parts::failover) fn may_be_alone(ctx: &CallContext<'_>, row: &Row)
 mod tests {
     use super::*;
     use crate::base::id::NodeId;
-    use crate::parts::call_context::samples::{at, board};
+    use crate::base::promises::Preset;
+    use crate::interface::journal::Durable;
+    use crate::parts::call_context::samples::{TestBoard, at, board};
+    use crate::parts::failover::Failover;
     use crate::state::table::samples::row;
 
     #[test]
@@ -131,6 +158,24 @@ mod tests {
         assert!(!is_sole(|it| it.row.ready = true));
         assert!(!is_sole(|it| it.log.vouched = Some(it.row.revision)));
         assert!(!is_sole(|it| it.switching = Some(it.row.revision)));
+    }
+
+    #[test]
+    fn a_row_from_the_journal_of_an_older_release_may_have_a_ready_standby() {
+        let mut here = TestBoard::new();
+        let unready = Row { ready: false, ..row("kv", here.add_self(), Some(here.peer(1))) };
+        let mut journal = Durable::default();
+        let mut is_sole_after = |record| {
+            journal.apply(record);
+            let mut failover = Failover::new(Preset::LAN, 0, at(0));
+            failover.reload(&mut here.ctx(0), journal.assigned[&unready.instance()].clone());
+            failover.assignments[&unready.instance()].is_sole(true)
+        };
+
+        assert!(!is_sole_after(Record::Assigned(Box::new(unready.clone()))));
+        assert!(is_sole_after(Record::without_claim(&unready)));
+        let (instance, revision) = (unready.instance(), unready.revision);
+        assert!(!is_sole_after(Record::Vouched { instance, revision }));
     }
 
     #[test]

@@ -111,6 +111,21 @@ fn a_standby_becomes_ready_with_a_state_from_after_it_was_needed() {
 }
 
 #[test]
+fn a_new_generation_with_the_same_revision_keeps_the_record_of_a_claim() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let mut is_without_claim = |row: Row| {
+        let effects = bench.learn_table(400, vec![row]);
+        effects
+            .iter()
+            .any(|it| matches!(it, Effect::Persist { record, .. } if record.is_without_claim()))
+    };
+
+    let recovered = Row { generation: crate::state::table::Generation(1 << 16), ..row };
+    assert!(!is_without_claim(recovered.clone()));
+    assert!(is_without_claim(Row { revision: recovered.revision + 1, ..recovered }));
+}
+
+#[test]
 fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen() {
     let (mut bench, row) = running(Fsync::Standby);
     let mut journal = Durable::default();
