@@ -149,6 +149,7 @@ impl Failover {
 
         let is_busy = !snapshot.changing.is_empty() || self.order_queue.moves_something();
         if self.repairs.in_progress.is_none() && ctx.now >= self.repairs.poll_at && !is_busy {
+            self.forget_ended_spreading(ctx);
             self.repairs.poll_at = ctx.now + SCAN_INTERVAL;
             self.repairs.in_progress = self.find_repair(ctx, snapshot);
             if self.repairs.in_progress.is_none()

@@ -82,6 +82,15 @@ impl Failover {
         None
     }
 
+    /// Forgets a board that spreading has chosen and no longer fills. A later copy to that board has another reason.
+    pub(super) fn forget_ended_spreading(&mut self, ctx: &CallContext<'_>) {
+        self.repairs.spreads_to.take_if(|(instance, to)| {
+            ctx.table()
+                .and_then(|table| table.row(instance))
+                .is_none_or(|row| row.fill != Some(*to))
+        });
+    }
+
     /// No instance moves while a board is being filled. So a first copy that only spreads ends if its row `must_move`.
     /// Returns whether the row still names that board.
     pub(super) fn abort_spreading(
@@ -92,8 +101,11 @@ impl Failover {
     ) -> bool {
         let Some((instance, to)) = &self.repairs.spreads_to else { return false };
         let row = ctx.table().and_then(|table| table.row(instance));
-        // If the standby has failed meanwhile, the copy is needed.
-        let is_optional = |row: &&Row| row.fill == Some(*to) && ctx.protection().of(row).is_ok();
+        // If the standby has failed or is drained meanwhile, the copy is needed.
+        let is_drained = |node| ctx.table().is_some_and(|it| it.is_draining_or_leaving(&node));
+        let keeps_standby =
+            |row: &Row| ctx.protection().of(row).is_ok() && !row.standby.is_some_and(is_drained);
+        let is_optional = |row: &&Row| row.fill == Some(*to) && keeps_standby(row);
         let Some(row) = row.filter(is_optional).filter(|row| must_move(row)) else { return false };
 
         if !snapshot.changing.contains_key(instance) {
