@@ -27,6 +27,12 @@ impl Table {
         [Some(row.active), row.standby, row.fill, self.follower(row)].into_iter().flatten()
     }
 
+    /// Whether a board follows an instance, and has no vote.
+    pub(crate) fn has_as_follower_only(&self, node: &NodeId) -> bool {
+        let follows = self.rows.iter().any(|row| self.follower(row) == Some(*node));
+        follows && !self.electorate().contains(node)
+    }
+
     /// The board in the entry of a row. The entry stays while that board is filled to become the standby.
     pub(crate) fn named_follower(&self, row: &Row) -> Option<NodeId> {
         let (entries, _) = self.extensions.get(FOLLOWERS)?.as_chunks::<ENTRY_BYTES>();

@@ -109,10 +109,10 @@ impl Authority {
     /// has no vote.
     fn store_as_follower(&mut self, ctx: &mut CallContext<'_>) {
         let (me, Some(table)) = (ctx.me.id(), ctx.table()) else { return };
-        let follows = table.rows.iter().any(|row| table.follower(row) == Some(me));
-        let has_no_vote = [table, &self.table].iter().all(|it| !it.electorate().contains(&me));
-        if follows && has_no_vote && table.version > self.table.version {
-            self.table = table.clone();
+        // The stored table of a former voter still names it, so only the announced one counts.
+        let is_leader = matches!(self.role, Role::Leader(_));
+        if table.has_as_follower_only(&me) && !is_leader && table.version > self.table.version {
+            (self.table, self.role) = (table.clone(), Role::Follower);
             self.persist_table(ctx);
         }
     }

@@ -266,6 +266,12 @@ impl Authority {
     /// a forced recovery. Each order is asked for at most once in half a heartbeat.
     pub(super) fn want_specs(&mut self, ctx: &mut CallContext<'_>) {
         let me = ctx.me.id();
+        // A follower stores the table, but gets the orders of other services only when a master makes it a voter.
+        let is_addressed = self.offered.is_some() || ctx.now < self.master_due;
+        if !is_addressed && self.table.has_as_follower_only(&me) {
+            return;
+        }
+
         let missing = self.tables().flat_map(|table| ctx.specs.missing(table));
         let missing: BTreeSet<_> = missing.take(WANTED_AT_ONCE).collect();
 

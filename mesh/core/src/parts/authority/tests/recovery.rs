@@ -74,6 +74,24 @@ fn announced(bench: &mut Fixture, version: Version, drained: Vec<NodeId>) -> Vec
 }
 
 #[test]
+fn a_follower_that_was_a_voter_stores_each_table_and_asks_for_no_other_orders() {
+    let mut bench = Fixture::new();
+    let (me, one) = (bench.me, bench.one);
+    let rows = vec![crate::state::table::samples::row("kv", one, Some(bench.two))];
+    let version = Version { term: BEFORE, number: 20, ..Version::default() };
+    let mut table = Table { version, voters: List::capped([one]), rows, ..Table::default() };
+    table.extensions = table.with_followers(&[(&table.rows[0], me)]).unwrap();
+
+    assert!(bench.test_board.directory.put(Announcement { master: one, table }));
+    bench.act(10, Authority::on_announced);
+    assert_eq!((bench.authority.table.version, bench.authority.durable), (version, version));
+    assert!(bench.sent(20, Authority::want_specs).is_empty());
+
+    bench.authority.master_due = at(500);
+    assert!(!bench.sent(30, Authority::want_specs).is_empty(), "a master wants it as a voter");
+}
+
+#[test]
 fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows() {
     let mut bench = Fixture::new();
     let (one, me) = (bench.one, bench.me);
