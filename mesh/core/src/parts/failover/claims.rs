@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::active::renewal::next_beat;
 use super::active::{Assignment, Run};
-use super::{AuthoritySnapshot, Failover};
+use super::{AuthoritySnapshot, Failover, want_spec};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::interface::journal::Record;
@@ -53,6 +53,10 @@ impl Failover {
         assignment.keep_follower_link(ctx);
 
         let row = assignment.row.clone();
+        // The claim `Lost` needs the order, and no start asks for it any more.
+        if assignment.lost && !assignment.knows_order(ctx) {
+            want_spec(ctx, &row);
+        }
         if should_hand_over(ctx, assignment) {
             // An error means that no other board is ready to continue yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);

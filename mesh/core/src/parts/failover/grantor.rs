@@ -174,7 +174,9 @@ impl Failover {
         let is_current = ctx.incarnation_of(&from).is_some_and(|known| known <= returned.life);
         let is_holder = (granted.to, granted.epoch) == (from, returned.epoch);
 
-        let returns_all = granted.sent <= returned.sent;
+        // Missing bytes decode as zeros, so a request that a broken peer has cut short would look like a return.
+        let is_request = returned.acked != 0 || returned.left_ms != 0;
+        let returns_all = granted.sent <= returned.sent && !is_request;
         if is_holder && is_current && returns_all && !granted.is_returned {
             granted.promise.end(ctx.now);
             granted.is_returned = true;

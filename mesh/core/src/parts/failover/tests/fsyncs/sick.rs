@@ -161,6 +161,34 @@ fn a_late_return_ends_no_newer_promise() {
 }
 
 #[test]
+fn a_request_that_is_cut_short_returns_no_lease() {
+    let mut bench = Fixture::new();
+    let (one, row) = (bench.one, row("kv", bench.one, Some(bench.me)));
+    bench.learn_table(0, vec![row.clone()]);
+    for (acked, lease_ms) in [(0, 1_500), (10, 0)] {
+        let (instance, epoch, life) = (kv(), row.epoch, Incarnation(u64::MAX));
+        let renew =
+            Renew { instance, epoch, sent: 20, acked, left_ms: 0, life, lease_ms, confirmed: 0 };
+        bench.act(100, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew));
+        assert!(bench.failover.promise(&kv()).unwrap().1 > at(100));
+    }
+}
+
+#[test]
+fn an_active_that_has_lost_its_state_and_its_order_asks_for_the_order() {
+    let mut bench = Fixture::new();
+    let unknown = Row { spec: [7; 32], ready: false, ..row("kv", bench.me, Some(bench.one)) };
+    bench.learn_table(0, vec![unknown]);
+    let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
+    (assignment.lost, assignment.claim_at) = (true, at(0));
+
+    let effects = bench.act(100, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
+    let asks =
+        |it: &Effect| matches!(it, Effect::Send { message: crate::wire::Message::WantSpec(_), .. });
+    assert!(effects.iter().any(asks));
+}
+
+#[test]
 fn a_target_is_stalled_only_when_its_transfer_has_stopped() {
     let (mut bench, _) = running(Fsync::Standby);
     let progress = bench.test_board.holdings.progress_mut(&kv()).unwrap();
