@@ -12,6 +12,7 @@ use super::Fault;
 const BROKEN_BY_CLONE: &[&str] = &[
     "a-store-never-gives-a-wrong-byte",
     "acknowledged-commits-are-kept",
+    "acknowledged-states-are-durable",
     "answered-fsyncs-are-kept",
     "at-most-one-container",
     "confirmed-states-are-kept",

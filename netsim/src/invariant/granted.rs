@@ -115,6 +115,9 @@ impl Promises {
             SimEvent::Boot(boot) => {
                 self.nodes[board] = Some(boot.node);
                 self.pending.retain(|(of, _), _| *of != board);
+                // After a reboot its clock begins again, and all earlier requests precede the next one.
+                let held = self.made.values_mut().flatten().filter(|it| it.to == boot.node);
+                held.for_each(|promised| promised.sent = 0);
                 // The record may have reached the disk although the board died before it was confirmed.
                 for (instance, assignment) in &boot.durable.assigned {
                     if let Some((epoch, ..)) = assignment.released {

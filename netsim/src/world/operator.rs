@@ -302,6 +302,8 @@ impl World {
     fn spec_of(&self, number: usize, service: &Service) -> ServiceSpec {
         let orders = self.wanted[..=number].iter().filter(|it| it.queue == service.name);
         let updates = orders.filter_map(|it| match it.what {
+            // The operator does not repeat a `reserve` that was refused.
+            OrderKind::Update(fails, _) if it.outcome == Some(false) => Some((fails, Some(0))),
             OrderKind::Update(fails, reserve) => Some((fails, reserve)),
             _ => None,
         });
