@@ -53,6 +53,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 const RELEASE_STEP_BYTES: u64 = 256 << 10;
 /// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
+/// The segments for a follower take at most this part of the free space, because a full disk would delay fsyncs.
+const FOLLOWER_SPACE_DIVISOR: u64 = 8;
 const STATE_REQUESTS_MAX: usize = 64;
 
 /// The outgoing logs of the instances whose active is this board. Only the driver calls the methods, so each change
@@ -97,6 +99,8 @@ struct Round {
 struct SegmentsInUse {
     /// The first one that a target needs.
     oldest: Option<CkptId>,
+    /// The first one that a target other than the follower needs.
+    oldest_of_standbys: Option<CkptId>,
     /// The one that the file server writes.
     open: CkptId,
 }
@@ -532,7 +536,10 @@ impl Feed {
 
         let is_lagging = report.behind.iter().any(|(_, lag_ms)| *lag_ms > 0);
         let is_bypass_pending = ledger.is_bypassed() && due_bypass.is_none();
-        let oldest = ledger.oldest_needed(targets).map(ckpt);
+        let standbys =
+            Vec::from_iter(targets.iter().copied().filter(|it| Some(*it) != ledger.follower));
+        let [oldest, oldest_of_standbys] =
+            [&targets[..], &standbys[..]].map(|boards| ledger.oldest_needed(boards).map(ckpt));
         Round {
             confirmed: ledger.confirmed_by(targets).map(for_log),
             changes_with_time: report.waits_ms > 0
@@ -541,7 +548,11 @@ impl Feed {
                 || ledger.waits_for_age(now)
                 || ledger.follower_waits_for_age(now),
             reports: reported.advance(report, due_bypass),
-            segments: ledger.end().map(|end| SegmentsInUse { oldest, open: for_log(end).state }),
+            segments: ledger.end().map(|end| SegmentsInUse {
+                oldest,
+                oldest_of_standbys,
+                open: for_log(end).state,
+            }),
             has_unsent: unsent.is_some(),
         }
     }
@@ -557,9 +568,9 @@ impl Feed {
     fn clean_up(&self, in_use: SegmentsInUse) {
         self.record(Position::of(in_use.open));
         // After an error, the cleanup for the next state removes the segments.
-        let _ = remove_old(&self.folder, in_use.oldest, in_use.open);
+        let _ = remove_old(&self.folder, in_use);
 
-        let free = statvfs(self.folder.path()).map_or(0, |disk| disk.f_bavail * disk.f_frsize);
+        let free = free_bytes(&self.folder);
         self.update(|shared| shared.ledger.free_bytes = free);
     }
 }
@@ -583,27 +594,48 @@ fn for_ledger(progress: &Progress) -> ledger::Progress {
     ledger::Progress { end, ticket, answered, changes }
 }
 
-/// Removes the segments before `needed`, and the oldest ones if there are too many. The segment `open` always stays.
-fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::Result<()> {
+fn free_bytes(folder: &LogFolder) -> u64 {
+    statvfs(folder.path()).map_or(0, |disk| disk.f_bavail * disk.f_frsize)
+}
+
+/// Removes the segments that no target needs, and the oldest ones if there are too many. The open one always stays.
+fn remove_old(folder: &LogFolder, in_use: SegmentsInUse) -> io::Result<()> {
+    let segments = log::segments(&folder.segments())?;
+    log::remove_before(&folder.segments(), first_kept(segments, in_use, free_bytes(folder)))
+}
+
+fn first_kept(mut segments: Vec<(CkptId, u64)>, in_use: SegmentsInUse, free: u64) -> CkptId {
+    let SegmentsInUse { oldest, oldest_of_standbys, open } = in_use;
     let (mut keep, mut bytes) = (open, 0);
-    let mut segments = log::segments(&folder.segments())?;
     segments.sort_unstable();
 
     for (id, length) in segments.into_iter().rev().filter(|(id, _)| *id < open) {
         bytes += length;
-        let is_obsolete = Some(id) < needed || id.epoch != open.epoch;
-        if bytes > KEPT_BYTES_MAX || is_obsolete {
+        let is_obsolete = Some(id) < oldest || id.epoch != open.epoch;
+        let is_only_for_follower = Some(id) < oldest_of_standbys;
+        let takes_needed_space = is_only_for_follower && bytes > free / FOLLOWER_SPACE_DIVISOR;
+        if bytes > KEPT_BYTES_MAX || is_obsolete || takes_needed_space {
             break;
         }
         keep = id;
     }
-
-    log::remove_before(&folder.segments(), keep)
+    keep
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segments_that_only_the_follower_needs_give_way_on_a_full_disk() {
+        let id = |seq| CkptId { epoch: 3, seq };
+        let segments = Vec::from_iter((1..=5).map(|seq| (id(seq), 100)));
+        let in_use =
+            SegmentsInUse { oldest: Some(id(1)), oldest_of_standbys: Some(id(4)), open: id(5) };
+
+        let kept = [0, 1_600, 10_000].map(|free| first_kept(segments.clone(), in_use, free));
+        assert_eq!(kept, [id(4), id(3), id(1)]);
+    }
 
     #[test]
     fn the_ledger_learns_whether_the_end_of_the_log_can_be_sent() {

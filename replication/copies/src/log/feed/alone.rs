@@ -97,8 +97,8 @@ impl Feed {
         };
         let recorded = self.record(end);
 
-        // A target that is away may still ask for them.
-        if self.shared().targets.is_empty() {
+        // A standby that is away may still ask for them.
+        if !self.shared().has_standby() {
             // After an error, the memory stays full, and the log continues on the disk.
             let _ = log::memory::release(&self.folder.segments(), end);
         }

@@ -73,13 +73,18 @@ impl Shared {
 
     /// The log needs the disk only for a target that is away. If the socket is full, the next update tries again.
     pub(super) fn choose_memory(&mut self) {
-        let is_wanted = !self.ledger.receipts.is_empty() || self.targets.is_empty();
+        let is_wanted = !self.ledger.receipts.is_empty() || !self.has_standby();
         if let Some(server) = self.server.as_ref().filter(|_| is_wanted != self.uses_memory) {
             let packet = Request::UseMemory(is_wanted).encode();
             if send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok() {
                 self.uses_memory = is_wanted;
             }
         }
+    }
+
+    /// Whether records must be kept for a target while it is away. A follower continues from a newer state.
+    pub(super) fn has_standby(&self) -> bool {
+        self.targets.iter().any(|target| Some(*target) != self.ledger.follower)
     }
 
     /// Whether the service runs with a log that no board receives.
@@ -135,6 +140,18 @@ mod tests {
         let link = (STANDBY, socket.try_clone().unwrap(), Key::random());
         shared.link = Some(Link::hand_over(&server, link, at(0)).unwrap());
         (shared, socket, listener)
+    }
+
+    #[tokio::test]
+    async fn the_log_stays_in_memory_while_only_a_follower_is_away() {
+        let (server, _peer) = UnixDatagram::pair().unwrap();
+        let mut shared = Shared { server: Some(Arc::new(server)), ..Shared::default() };
+        shared.targets = vec![STANDBY];
+        for (follower, uses_memory) in [(Some(STANDBY), true), (None, false)] {
+            shared.ledger.follower = follower;
+            shared.choose_memory();
+            assert_eq!(shared.uses_memory, uses_memory);
+        }
     }
 
     #[test]
