@@ -1,6 +1,6 @@
 //! `scrub`: lets the boards of a service verify and repair their copies now.
 
-use hedgerow::control::schema::{InstanceView, NodeView, Status};
+use hedgerow::control::schema::{ExtendedStatus, InstanceView, NodeView};
 use hedgerow::orders::Scrubbed;
 use indicatif::HumanBytes;
 use serde::Serialize;
@@ -33,17 +33,19 @@ struct Checked {
 /// # Errors
 /// There is no such service, some damage is not repaired, or a board did not finish.
 pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome {
+    let status: ExtendedStatus = context.client().get("/v1/status").await?;
     let instances: Vec<InstanceView> = match name {
         Some(name) => {
             let target = Target { instance: name.to_string(), container: None };
             target.known(context).await?.instances
         }
-        None => context.client().get::<Status>("/v1/status").await?.workloads,
+        None => status.workloads.clone(),
     };
     let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
     let (orders, mut copies) = (context.orders(), Vec::new());
     for view in instances.iter().filter(|it| !it.is_everywhere()) {
-        for id in &view.boards {
+        let follower = status.followers.get(&view.instance).map(|it| &it.node);
+        for id in view.boards.iter().chain(follower) {
             let node = nodes.iter().find(|it| it.node == *id);
             let board = node.map_or_else(|| id.short(), |it| it.name.clone());
             let instance = view.instance.clone();

@@ -27,6 +27,10 @@ struct Sites {
 
 impl Sites {
     fn new(settings: &str) -> Option<Self> {
+        Self::with_service(&format!("{SERVICE}{settings}"))
+    }
+
+    fn with_service(service: &str) -> Option<Self> {
         let lan = Lan::new(3)?;
         let boards = form_mesh(HEDGEROW, 3, |board, host| {
             let site = if host == OFFICE { "office" } else { "home" };
@@ -35,7 +39,7 @@ impl Sites {
             lan.up(board, host, &format!("pi-{host}"), "sd");
         });
         until_formed(&boards);
-        boards[0].json(&["run", &file(&boards[0], &format!("{SERVICE}{settings}"))]);
+        boards[0].json(&["run", &file(&boards[0], service)]);
 
         let sites = Self { lan, boards };
         sites.until_followed_by(OFFICE);
@@ -165,4 +169,28 @@ fn a_third_copy_without_a_third_board_is_a_problem_and_other_numbers_are_refused
 
     founder.run("a.toml", SERVICE);
     until("status says so", || entry(&founder, "no-follower").is_some());
+}
+
+#[test]
+fn a_scrub_reads_the_third_copy_and_a_revision_names_its_removal() {
+    let Some(sites) = Sites::new("keep_states.update_days = 3") else { return };
+    let home = &sites.boards[0];
+    let copies = home.json(&["scrub", "a"])["copies"].clone();
+    assert_eq!(copies[2]["board"], "pi-2", "{copies}");
+    assert_eq!(copies[2]["result"]["damaged"], 0, "{copies}");
+
+    let two_copies = SERVICE.replace("replicate.copies = 3", "keep_states.update_days = 3");
+    home.json(&["run", &file(home, &two_copies)]);
+    until("the revision names it", || {
+        home.text(&["history", "a", "-o", "json"]).out.contains("replicate.copies")
+    });
+}
+
+#[test]
+fn the_follower_of_a_job_is_not_behind_between_two_runs() {
+    let job = "name = 'a'\ncommand = ['sh', '-c', 'date > state/a']\nstate = 'state'\n\
+               schedule = 'once'\nreplicate.copies = 3";
+    let Some(sites) = Sites::with_service(job) else { return };
+    let is_complete = || sites.listed(OFFICE)["follower"]["lag_ms"] == 0;
+    until("the follower has the last state", is_complete);
 }

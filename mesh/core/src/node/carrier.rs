@@ -23,7 +23,7 @@ impl Node {
         self.best_table().rows.iter().find(waits).filter(|_| self.failover.lacks_carrier())?;
 
         let text =
-            "it has no network link, so it waits for two minutes before it takes a service over";
+            "it has lost its network link, which delays a takeover here by up to two minutes";
         Some(BoardFinding::notice("no-link", me, text.to_owned()))
     }
 }

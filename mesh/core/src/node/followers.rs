@@ -67,7 +67,9 @@ impl Node {
         let (here, source) = (self.failover.assignment(&instance)?, self.copies.source(&instance)?);
         let held = self.holdings.confirmed(&instance, &node)?;
 
-        let is_final = row.retiring && here.is_at_rest() && !source.is_capturing();
+        // A stopped service, and a job between two runs, get no further state.
+        let is_job = self.specs.get(&row.spec).is_some_and(|spec| spec.later.job.is_some());
+        let is_final = (row.retiring || is_job) && here.is_at_rest() && !source.is_capturing();
         if is_final && Some(held) >= self.holdings.start_of(row) {
             return Some(Duration::ZERO);
         }

@@ -52,7 +52,10 @@ impl Node {
     pub fn judge_member(&self, from: NodeId, task: &ServiceTask) -> Result<(), RequestError> {
         let table = self.directory.newest().map(|newest| &newest.table);
         let rows = table.map_or(&[][..], |table| table.rows_of(&task.service));
+        let is_follower = table.and_then(|it| it.follower(it.find(&task.service)?)) == Some(from);
         let is_allowed = match task.verb {
+            // A follower repairs its copy with chunks of the active.
+            Verb::GetUpload if is_follower => true,
             Verb::GetUpload | Verb::GetHotBlocks => table
                 .and_then(|table| table.find(&task.service))
                 .is_some_and(|row| row.active == from || row.standby == Some(from)),

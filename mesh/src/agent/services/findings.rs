@@ -239,7 +239,7 @@ impl Client {
     fn local_remarks(
         &self,
         view: &InstanceView,
-        me: Option<NodeId>,
+        me: Option<&OwnRoles>,
         home: Option<&Home>,
         locked_out: &BTreeMap<String, String>,
     ) -> Vec<Remark> {
@@ -319,14 +319,19 @@ impl Client {
 
     /// The local remarks for each view. While a disk stalls, those that need it are left out.
     async fn remarks_for(&self, views: Vec<InstanceView>) -> Vec<Vec<Remark>> {
-        let me = self.query(|_, node| node.id()).await.ok();
-        let copy = views.clone();
+        let me = self.query(|_, node| OwnRoles::of(node)).await.ok();
+        let (copy, roles) = (views.clone(), me.clone());
         let complete = self.read_disk(move |this| {
             let (home, locked_out) = (Home::at(&this.home), this.locked_out(&this.home));
-            copy.iter().map(|view| this.local_remarks(view, me, Some(&home), &locked_out)).collect()
+            copy.iter()
+                .map(|view| this.local_remarks(view, roles.as_ref(), Some(&home), &locked_out))
+                .collect()
         });
         complete.await.unwrap_or_else(|| {
-            views.iter().map(|view| self.local_remarks(view, me, None, &BTreeMap::new())).collect()
+            views
+                .iter()
+                .map(|view| self.local_remarks(view, me.as_ref(), None, &BTreeMap::new()))
+                .collect()
         })
     }
 }
@@ -350,9 +355,26 @@ fn dropped_states(store: &Path) -> Option<Remark> {
     Some(Remark { is_problem, ..Remark::problem("states-dropped", text) })
 }
 
+/// This board, and the instances of which it is the follower.
+#[derive(Clone)]
+struct OwnRoles {
+    node: NodeId,
+    follows: BTreeSet<String>,
+}
+
+impl OwnRoles {
+    fn of(node: &Node) -> Self {
+        let table = node.best_table();
+        let rows = table.rows.iter().filter(|row| table.follower(row) == Some(node.id()));
+        Self { node: node.id(), follows: rows.map(|row| row.instance().to_string()).collect() }
+    }
+}
+
 /// Whether other boards protect the instance. Then this board fetches no more, and its failures do not matter.
-fn is_protected_without(view: &InstanceView, me: Option<NodeId>) -> bool {
-    view.ready && me.is_some_and(|me| !view.boards.contains(&me))
+fn is_protected_without(view: &InstanceView, me: Option<&OwnRoles>) -> bool {
+    let has_no_role =
+        |me: &OwnRoles| !view.boards.contains(&me.node) && !me.follows.contains(&view.instance);
+    view.ready && me.is_some_and(has_no_role)
 }
 
 /// The running instances whose only volumes are those of their images, and that would get the write log if they were new.
@@ -464,7 +486,10 @@ mod tests {
             [(true, vec![], true), (true, vec![me], false), (false, vec![], false)]
         {
             let view = InstanceView { ready, boards, ..InstanceView::default() };
-            assert_eq!(is_protected_without(&view, Some(me)), expected);
+            let mut roles = super::OwnRoles { node: me, follows: [].into() };
+            assert_eq!(is_protected_without(&view, Some(&roles)), expected);
+            roles.follows.insert(view.instance.clone());
+            assert!(!is_protected_without(&view, Some(&roles)));
         }
     }
 }

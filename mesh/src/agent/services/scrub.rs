@@ -336,8 +336,9 @@ impl Client {
         let of = instance.clone();
         let peer = self.query(move |_, node| {
             let Some(row) = row_of(node, &of) else { return Peer::Down };
-            // The active gives repairs only to its standby, so no other board may wait for one.
-            let active = (row.standby == Some(node.id())).then_some(row.active);
+            // The active gives repairs only to its standby and its follower, so no other board may wait for one.
+            let repaired = [row.standby, node.best_table().follower(row)];
+            let active = repaired.contains(&Some(node.id())).then_some(row.active);
             let peer = if row.active == node.id() { row.standby.or(row.fill) } else { active };
             match with_names(node, peer.into_iter()).pop() {
                 Some((board, name)) => Peer::Up(board, name),

@@ -63,6 +63,10 @@ impl Revision {
                 json!(undo_list::days_of(&self.spec).to_string()),
             );
         }
+        if self.spec.wants_follower() {
+            fields.remove("extensions");
+            fields.insert("replicate.copies".to_owned(), json!(3));
+        }
         if let Some(disk) = self.spec.disk() {
             fields.remove("extensions");
             fields.insert("disk".to_owned(), json!(disk));
