@@ -109,7 +109,7 @@ impl MeshProblem {
 
     /// Names the instances that miss the board of this entry.
     fn with_impact(mut self, impact: Option<&Impact>) -> Self {
-        let Some(Impact { down, unprotected }) = impact else { return self };
+        let Some(Impact { down, unprotected, .. }) = impact else { return self };
         for (instances, what) in [(down, "not running"), (unprotected, "without a standby")] {
             if !instances.is_empty() {
                 self.text = format!("{}; {what}: {}", self.text, short_list(instances));
@@ -325,7 +325,15 @@ impl Facts<'_> {
             true => format!(", and try {}", self.command(&format!("power {} wake", quote(&name)))),
             false => String::new(),
         };
-        let next = format!("check {check}{wake_hint}. If it is gone permanently: {forget}");
+        // A board that has the newest data of a service cannot be forgotten yet.
+        let remedy = match impact.and_then(|it| it.recovery.as_ref()) {
+            Some(arguments) => format!(
+                "{} names the age of an older copy, and continues with it when you add --force",
+                self.command(&format!("recover {arguments}"))
+            ),
+            None => forget,
+        };
+        let next = format!("check {check}{wake_hint}. If it is gone permanently: {remedy}");
         diagnosis.add(true, problem.with_next(next));
     }
 
@@ -364,6 +372,8 @@ impl Facts<'_> {
 struct Impact {
     down: Vec<String>,
     unprotected: Vec<String>,
+    /// The arguments of `recover` for the first service in `down` of which only an older copy is up.
+    recovery: Option<String>,
 }
 
 /// The first names, and the number of the others.

@@ -40,21 +40,21 @@ pub(crate) async fn recover(
     dead: &[String],
     force: bool,
 ) -> Outcome<OrderResult<Done>> {
-    let mut gone: Vec<NodeId> = Vec::new();
-    for board in dead {
-        gone.push(board_lookup::board(context, board).await?.node);
-    }
+    // Without `force`, the refusal comes before any other error.
+    let gone = look_up(context, dead).await;
     let sources = match (service, from) {
         (Some(service), Some(from)) => {
             named_source(context, service, from).await.map(|it| vec![it])
         }
         (Some(service), None) => Err(no_source(context, service)),
-        (None, _) => last_followers(context, &gone).await,
+        (None, _) => last_followers(context, gone.as_deref().unwrap_or_default()).await,
     };
 
     let mut ages = Vec::new();
     for source in sources.iter().flatten() {
-        ages.extend(age_of_copy(context, source).await);
+        let Source { instance, board, .. } = source;
+        let unknown = || format!("The age of the copy of {instance} on {board} is unknown.");
+        ages.push(age_of_copy(context, source).await.unwrap_or_else(unknown));
     }
     if !force {
         let sentences: Vec<&str> = ages.iter().map(String::as_str).collect();
@@ -63,7 +63,7 @@ pub(crate) async fn recover(
     }
     ages.iter().for_each(|age| context.note(age));
 
-    let sources = sources?;
+    let (gone, sources) = (gone?, sources?);
     if service.is_none() {
         recover_mesh(context, gone).await?;
     }
@@ -78,6 +78,14 @@ pub(crate) async fn recover(
         context.hint("; `{}` shows it", "status")
     );
     Ok(OrderResult { value: Done { done: "recovered".to_owned(), object }, sentence })
+}
+
+async fn look_up(context: &Context, boards: &[String]) -> Outcome<Vec<NodeId>> {
+    let mut found = Vec::new();
+    for board in boards {
+        found.push(board_lookup::board(context, board).await?.node);
+    }
+    Ok(found)
 }
 
 async fn named_source(context: &Context, service: &ShortName, board: &str) -> Outcome<Source> {

@@ -1,5 +1,7 @@
 //! The commands that `status` proposes work as they are written, on the board that proposes them.
 
+use std::fs;
+
 use hedgerow_testkit::{Board, Lan, board_number, until, until_some};
 use serde_json::Value;
 
@@ -25,7 +27,7 @@ pub(crate) fn proposed(board: &Board, code: &str) -> Vec<Vec<String>> {
 }
 
 /// Runs all that an entry proposes. A command may be refused until the leases of a dead board are over.
-fn follow_advice(board: &Board, code: &str) {
+pub(crate) fn follow_advice(board: &Board, code: &str) {
     let all = until_some(code, || Some(proposed(board, code)).filter(|all| !all.is_empty()));
     for command in all {
         let words = Vec::from_iter(command.iter().map(String::as_str));
@@ -102,4 +104,48 @@ fn the_advice_for_one_board_and_for_a_failing_service_can_be_followed() {
     until("it has data", || board.home.join("services/a/state/a").exists());
     board.json(&["rm", "a"]);
     follow_advice(&board, "set-aside");
+}
+
+#[test]
+fn the_advice_for_a_service_with_only_an_older_copy_names_its_age_and_continues() {
+    let Some(lan) = Lan::new(3) else { return };
+    let mut boards = lan.mesh(HEDGEROW, "sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+    boards[1..].iter().for_each(|board| copy_operator(&boards[0], board));
+    let script = "'sh', '-c', 'while sleep 0.2; do date >> state/a; sync state/a; done'";
+    let path = file(&boards[0], &SERVICE.replace("'sleep', '999'", script));
+    boards[0].json(&["run", &path, "--constraint", "node.hostname != pi-2"]);
+    until("it is protected", || boards[2].instance("a")["fsync"] == "protected");
+    let [active, standby] =
+        ["active", "standby"].map(|it| board_number(&boards[2].instance("a")[it]));
+
+    assert!(lan.plug(standby, false));
+    until("it writes alone", || boards[2].instance("a")["ready"] == false);
+    lan.kill_all(active);
+    boards[active].kill();
+    assert!(lan.plug(standby, true));
+
+    let survivor = &boards[standby];
+    let command = until_some("status names the command", || {
+        proposed(survivor, "board-down").into_iter().find(|it| it[0] == "recover")
+    });
+    let mut words = Vec::from_iter(command.iter().map(String::as_str));
+    assert!(survivor.try_json(&words).failure(2, "not-forced").contains(" ago"));
+    words.push("--force");
+    until("the old lease is over", || survivor.try_json(&words).code == Some(0));
+    until("the service runs there", || {
+        let row = survivor.instance("a");
+        row["state"] == "running" && board_number(&row["active"]) == standby
+    });
+    follow_advice(survivor, "board-down");
+    until("it is forgotten", || entry(survivor, "board-down").is_none());
+}
+
+#[test]
+fn the_advice_for_a_full_disk_and_for_full_memory_can_be_followed() {
+    let mut board = Board::new(HEDGEROW);
+    board.init_or_join(None);
+    let thresholds = "thresholds = { disk = '1%', memory = '1%' }";
+    fs::write(board.home.join("hedgerow.toml"), thresholds).unwrap();
+    board.up("founder");
+    ["disk", "memory"].into_iter().for_each(|code| follow_advice(&board, code));
 }

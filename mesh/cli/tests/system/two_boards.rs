@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::harness::boards::shut_down;
 use crate::harness::program::{HEDGEROW, file};
+use crate::remedies::follow_advice;
 
 const SERVICE: &str = "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n";
 
@@ -190,10 +191,10 @@ fn a_voter_without_a_cable_does_not_take_the_service_of_the_other_board() {
     assert_eq!(founder.ps()[0]["epoch"], epoch);
 }
 
-#[test]
-fn the_other_board_continues_by_itself_when_the_card_of_the_voter_fails() {
-    let Some(mut mesh) = WeakMesh::new(HEDGEROW, &[Hardware::default(); 2]) else { return };
-    mesh.start(&[]);
+/// Two weak boards, of which the voter runs a service that keeps writing.
+fn weak_pair(options: &[&str]) -> Option<WeakMesh> {
+    let mut mesh = WeakMesh::new(HEDGEROW, &[Hardware::default(); 2])?;
+    mesh.start(options);
     let script = "while sleep 0.2; do date +%N >> state/time; sync state/time; done";
     let text = format!("name = 'a'\ncommand = ['sh', '-c', '{script}']\nstate = 'state'");
     mesh.boards[0].run("a.toml", &text);
@@ -202,7 +203,29 @@ fn the_other_board_continues_by_itself_when_the_card_of_the_voter_fails() {
         mesh.boards[0].json(&["failover", "a"]);
     }
     until("the voter runs it", || runs_on(&mesh.boards[1], "pi-0") && is_ready(&mesh.boards[1]));
+    Some(mesh)
+}
 
+#[test]
+fn the_advice_of_a_voter_that_has_abdicated_for_a_dead_board_can_be_followed() {
+    // The other board continues only after the long leases of this preset.
+    let Some(mut mesh) = weak_pair(&["--preset", "wan"]) else { return };
+    mesh.card(0).set_health(Health::Stalled);
+    until("the voter abdicates", || {
+        mesh.boards[0].log().contains("the other board is to continue")
+    });
+    mesh.cut_power(&[1], Unflushed::Lost);
+    mesh.card(0).set_health(Health::Good);
+
+    follow_advice(&mesh.boards[0], "vote-given-away");
+    until("the voter continues", || {
+        decides(&mesh.boards[0], "pi-0") && runs_on(&mesh.boards[0], "pi-0")
+    });
+}
+
+#[test]
+fn the_other_board_continues_by_itself_when_the_card_of_the_voter_fails() {
+    let Some(mut mesh) = weak_pair(&[]) else { return };
     mesh.card(0).set_health(Health::WritesFail);
     until("the other board continues", || {
         decides(&mesh.boards[1], "pi-1") && runs_on(&mesh.boards[1], "pi-1")

@@ -10,6 +10,7 @@ use hedgerow_core::interface::reason::{CommitBlocker, Reason, ServiceReason};
 use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::exit::ExitKind;
 use hedgerow_core::words::Explain as _;
+use hedgerow_core::words::shell::quote;
 
 use super::{Diagnosis, Examined, Facts, Impact, MeshProblem, Remark, duration_text};
 
@@ -106,7 +107,9 @@ impl Facts<'_> {
             Assessment::Down => {
                 // A reboot is only a notice, which must not hide a service that does not run.
                 if let Some(board) = self.dead(Some(&view.active)) {
-                    return impacts.by_board.entry(board).or_default().down.push(name);
+                    let impact = impacts.by_board.entry(board).or_default();
+                    impact.recovery = impact.recovery.take().or_else(|| self.recovery(it));
+                    return impact.down.push(name);
                 }
             }
             Assessment::Unprotected => {
@@ -226,6 +229,17 @@ impl Facts<'_> {
     /// The board whose failure has left the instance without a standby.
     fn dead_standby(&self, view: &InstanceView) -> Option<NodeId> {
         self.dead(view.standby.as_deref()).filter(|board| !self.drained.contains(board))
+    }
+
+    /// The arguments of `recover`, if the standby or the next one is up, but may not take over.
+    fn recovery(&self, it: &Examined) -> Option<String> {
+        let Reason::Service(ServiceReason::Down(_)) = it.reason else { return None };
+        let up = |name: &String| {
+            let mut boards = self.status.nodes.iter();
+            boards.find(|board| board.name == *name && board.board_state() == BoardState::Up)
+        };
+        let source = it.view.standby.iter().chain(&it.view.fill).find_map(up)?;
+        Some(format!("{} --from {}", it.view.instance, quote(&self.name_of(source))))
     }
 
     /// The board whose reboot leaves the instance without a standby.

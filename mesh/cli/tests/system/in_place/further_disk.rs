@@ -208,5 +208,6 @@ fn a_full_disk_moves_only_its_own_service() {
     });
     let status = cluster.boards[0].json(&["status"]).to_string();
     assert!(status.contains("disk-failing") && !status.contains("board-sick"), "{status}");
+    crate::remedies::follow_advice(&cluster.boards[first - 1], "disk-failing");
     assert_eq!(cluster.until_fsync("other", "protected")["epoch"], other["epoch"]);
 }
