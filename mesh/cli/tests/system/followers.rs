@@ -173,17 +173,16 @@ fn a_third_copy_without_a_third_board_is_a_problem_and_other_numbers_are_refused
 
 #[test]
 fn a_scrub_reads_the_third_copy_and_a_revision_names_its_removal() {
-    let Some(sites) = Sites::new("keep_states.update_days = 3") else { return };
+    let two_copies = SERVICE.replace("replicate.copies = 3", "keep_states.update_days = 3");
+    let three_copies = format!("{two_copies}replicate = {{ copies = 3 }}");
+    let Some(sites) = Sites::with_service(&three_copies) else { return };
     let home = &sites.boards[0];
     let copies = home.json(&["scrub", "a"])["copies"].clone();
     assert_eq!(copies[2]["board"], "pi-2", "{copies}");
     assert_eq!(copies[2]["result"]["damaged"], 0, "{copies}");
 
-    let two_copies = SERVICE.replace("replicate.copies = 3", "keep_states.update_days = 3");
-    home.json(&["run", &file(home, &two_copies)]);
-    until("the revision names it", || {
-        home.text(&["history", "a", "-o", "json"]).out.contains("replicate.copies")
-    });
+    let diff = home.text(&["diff", &file(home, &two_copies)]).out;
+    assert_contains(&diff, &["-replicate.copies = 3"]);
 }
 
 #[test]

@@ -119,7 +119,10 @@ fn the_advice_for_a_service_with_only_an_older_copy_names_its_age_and_continues(
         ["active", "standby"].map(|it| board_number(&boards[2].instance("a")[it]));
 
     assert!(lan.plug(standby, false));
-    until("it writes alone", || boards[2].instance("a")["ready"] == false);
+    let data = boards[active].home.join("services/a/state/a");
+    let lines = || fs::read_to_string(&data).unwrap_or_default().lines().count();
+    let before = lines();
+    until("it syncs alone", || lines() > before + 3);
     lan.kill_all(active);
     boards[active].kill();
     assert!(lan.plug(standby, true));
@@ -147,5 +150,10 @@ fn the_advice_for_a_full_disk_and_for_full_memory_can_be_followed() {
     let thresholds = "thresholds = { disk = '1%', memory = '1%' }";
     fs::write(board.home.join("hedgerow.toml"), thresholds).unwrap();
     board.up("founder");
-    ["disk", "memory"].into_iter().for_each(|code| follow_advice(&board, code));
+    follow_advice(&board, "disk");
+
+    // Without this flag, the table refreshes until it is interrupted.
+    let command = until_some("memory", || proposed(&board, "memory").pop());
+    let words = Vec::from_iter(command.iter().map(String::as_str).chain(["--no-stream"]));
+    assert_eq!(board.text(&words).code, Some(0));
 }
