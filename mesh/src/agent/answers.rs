@@ -16,7 +16,8 @@ use hedgerow_core::interface::io::{
 };
 use hedgerow_core::interface::reason::{Finding, Reason};
 #[cfg(feature = "control")]
-use hedgerow_core::interface::views::{ExtendedNodeView, FollowerView};
+use hedgerow_core::interface::views::ExtendedNodeView;
+use hedgerow_core::interface::views::FollowerView;
 use hedgerow_core::words::Explain as _;
 use serde::{Deserialize, Serialize};
 
@@ -198,7 +199,11 @@ impl Client {
     /// # Errors
     /// The node has stopped.
     pub async fn extended_status(&self) -> Result<ExtendedStatus, AskError> {
-        let (base, followers) = (self.status().await?, self.followers().await?);
+        let base = self.status().await?;
+        #[cfg(feature = "net")]
+        let followers = self.followers().await?;
+        #[cfg(not(feature = "net"))]
+        let followers = BTreeMap::new();
         Ok(ExtendedStatus { base, commit: build_commit(), followers })
     }
 
