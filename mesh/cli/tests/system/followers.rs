@@ -156,6 +156,19 @@ fn the_follower_stands_by_while_a_board_at_home_is_dead() {
 }
 
 #[test]
+fn a_former_active_does_not_report_the_follower_as_behind() {
+    let Some(sites) = Sites::new("") else { return };
+    let (former, active) = (sites.role("active"), sites.role("standby"));
+    sites.boards[0].json(&["failover", "a"]);
+    assert_eq!(sites.lines(active), "tulip\n");
+    sites.until_followed_by(OFFICE);
+
+    // The threshold is 4 s. A true lag on a busy computer ends by itself.
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    until("no problem remains", || entry(&sites.boards[former], "follower-behind").is_none());
+}
+
+#[test]
 fn a_third_copy_without_a_third_board_is_a_problem_and_other_numbers_are_refused() {
     let (founder, _guest) = crate::harness::boards::founder_and_guest();
     for (wrong, advice) in [

@@ -27,6 +27,8 @@ impl Client {
 pub(super) fn last_copies(node: &Node) -> Vec<LastCopy> {
     let now = Time(now_ns());
     let copies = node.followers(now).into_iter().filter_map(|(instance, view)| {
+        // A former active keeps its last progress, which says nothing about the follower of today.
+        node.best_table().row(&instance).filter(|row| row.active == node.id())?;
         let tried_for = node.followed_for(now, &instance)?;
         Some(LastCopy {
             service: instance.service.to_string(),
@@ -51,7 +53,7 @@ pub(super) fn remarks(node: &Node, program: &str) -> BTreeMap<String, Remark> {
 
 fn fault(node: &Node, row: &Row) -> Option<Remark> {
     if node.lacks_follower(row) {
-        let text = "its file asks for three copies, but no third board fits: add one, update boards of older releases, or set `replicate.copies` to 2";
+        let text = "its file asks for three copies, but no third board fits: start or add one, update boards of older releases, or set `replicate.copies` to 2";
         return Some(Remark::problem("no-follower", text));
     }
     let why = node.why_follower_is_unable(row)?;
