@@ -19,8 +19,9 @@ pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) 
         }
         Setback::LostWrites { instance, by } => {
             let text = format!(
-                "{instance} may lack writes: it continued on {by} with older data, after a forced recovery or \
-                 from an old image of a card. {name} came back with the newer data, to be set aside until you prune it"
+                "{instance} may lack writes: it continued on {by} after a forced recovery, or from an old image of a \
+                 card. {name} came back with data that may be newer, and sets it aside until you prune it. This entry \
+                 stays for a day"
             );
             lost_writes(instance, me, text, terms)
         }

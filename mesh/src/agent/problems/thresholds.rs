@@ -158,7 +158,7 @@ impl Gauges {
         for copy in copies {
             let late = copy.age.saturating_sub(copy.every).as_secs_f64();
             if exceeded(copy.code(), &copy.instance, late, limit, limit / 2.0).is_some() {
-                problems.push(copy.problem());
+                problems.push(copy.problem(limit as u64));
             }
         }
     }
@@ -169,15 +169,16 @@ impl LastCopy {
         if self.follower.is_some() { "follower-behind" } else { "copy-old" }
     }
 
-    fn problem(&self) -> MeshProblem {
-        let age = duration_text(self.age.as_secs());
+    fn problem(&self, limit_seconds: u64) -> MeshProblem {
+        // Other boards show this text unchanged while the problem lasts, so it names no present lag.
+        let [age, limit] = [self.age.as_secs(), limit_seconds].map(duration_text);
         let text = match &self.follower {
             None => format!("its newest copy is {age} old"),
             Some(FollowerView { board, lag_ms: Some(_), .. }) => {
-                format!("its follower {board} is {age} behind")
+                format!("its follower {board} has fallen more than {limit} behind")
             }
             Some(FollowerView { board, .. }) => {
-                format!("its follower {board} has confirmed no complete copy for {age}")
+                format!("its follower {board} has confirmed no complete copy for more than {limit}")
             }
         };
         let next = match &self.follower {

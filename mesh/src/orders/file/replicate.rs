@@ -39,8 +39,10 @@ impl TryFrom<i64> for CopyCount {
         match count {
             2 => Ok(Self::Two),
             3 => Ok(Self::Three),
-            1 => Err("`copies` is 2 or 3. For a service without a standby, write `spare = 0`"),
-            _ => Err("`copies` is 2 or 3"),
+            1 => Err(
+                "for a service without a standby, use the key `spare = 0`: only 2 or 3 is allowed",
+            ),
+            _ => Err("only 2 or 3 is allowed"),
         }
     }
 }
