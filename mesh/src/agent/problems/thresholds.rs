@@ -170,10 +170,10 @@ impl LastCopy {
     }
 
     fn problem(&self, limit_seconds: u64) -> MeshProblem {
-        // Other boards show this text unchanged while the problem lasts, so it names no present lag.
-        let [age, limit] = [self.age.as_secs(), limit_seconds].map(duration_text);
+        // Other boards show this text unchanged while the problem lasts, so it names the threshold and not the age.
+        let limit = duration_text(limit_seconds);
         let text = match &self.follower {
-            None => format!("its newest copy is {age} old"),
+            None => format!("its newest copy has become more than {limit} old"),
             Some(FollowerView { board, lag_ms: Some(_), .. }) => {
                 format!("its follower {board} has fallen more than {limit} behind")
             }
