@@ -27,9 +27,9 @@ impl Client {
 pub(super) fn last_copies(node: &Node) -> Vec<LastCopy> {
     let now = Time(now_ns());
     let copies = node.followers(now).into_iter().filter_map(|(instance, view)| {
-        // A former active keeps its last progress, which says nothing about the follower of today.
-        node.best_table().row(&instance).filter(|row| row.active == node.id())?;
-        let tried_for = node.followed_for(now, &instance)?;
+        // A former active keeps its last progress, which says nothing about the present lag.
+        let is_active = node.best_table().row(&instance).is_some_and(|row| row.active == node.id());
+        let tried_for = node.followed_for(now, &instance).filter(|_| is_active)?;
         Some(LastCopy {
             service: instance.service.to_string(),
             instance: instance.to_string(),
