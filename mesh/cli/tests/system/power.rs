@@ -9,10 +9,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, Lan, TIMEOUT, until};
+use hedgerow_testkit::{Board, Lan, TIMEOUT, until, until_some};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::program::{FailsWith as _, HEDGEROW};
+use crate::remedies::{entry, proposed};
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
 const SLEEPER: &str = r#"
@@ -135,6 +136,23 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     let card = listen(&lan, 3, &boards[3]);
     assert_eq!(pi.json(&["power", "pi-3", "wake"])["done"], "awake");
     card.join().unwrap();
+}
+
+#[test]
+fn the_advice_for_a_board_that_has_not_woken_up_wakes_it() {
+    let Some(lan) = Lan::new(4) else { return };
+    let waker = "[power.of.pi-3]\non = 'kill -CONT $(cat HOME/agent)'";
+    let boards = mesh(&lan, &[waker, "", "", "suspend = 'kill -STOP $PPID'"]);
+    let pi = &boards[0];
+    until("it may sleep", || pi.try_json(&["power", "pi-3", "sleep"]).code == Some(0));
+    assert_ne!(pi.try_json(&["power", "pi-3", "wake"]).code, Some(0), "the hook lacks its file");
+
+    let command = until_some("status names the command", || {
+        proposed(pi, "board-down").into_iter().find(|words| words[0] == "power")
+    });
+    fs::write(pi.home.join("agent"), boards[3].daemon.as_ref().unwrap().id().to_string()).unwrap();
+    pi.json(&Vec::from_iter(command.iter().map(String::as_str)));
+    until("the problem ends", || state(pi, "pi-3") == "up" && entry(pi, "board-down").is_none());
 }
 
 /// Whether the published port of the board on this host answers a request.
