@@ -170,7 +170,7 @@ impl LastCopy {
     }
 
     fn problem(&self, limit_seconds: u64) -> MeshProblem {
-        // Other boards show this text unchanged while the problem lasts, so it names the threshold and not the age.
+        // Other boards receive a changed text only every few minutes, so it names the threshold and not the age.
         let limit = duration_text(limit_seconds);
         let text = match &self.follower {
             None => format!("its newest copy has become more than {limit} old"),
