@@ -114,7 +114,8 @@ async fn last_followers(context: &Context, gone: &[NodeId]) -> Outcome<Vec<Sourc
         let (board, node) = (follower.board.clone(), follower.node);
         let instance = view.instance.parse().ok()?;
         let is_stopped = view.service_state() == ServiceState::Stopped;
-        (view.boards.iter().all(is_gone) && !is_stopped).then_some(Source { instance, board, node })
+        let is_last = view.boards.iter().all(|board| *board == node || is_gone(board));
+        (is_last && !is_stopped).then_some(Source { instance, board, node })
     };
     Ok(status.workloads.iter().filter_map(source).collect())
 }

@@ -1,13 +1,20 @@
 //! A service with three copies. The benchmarks `follower-large` and `follower-slow` measure it on weak boards.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, Lan, board_number, form_mesh, until, until_formed, until_some};
+use hedgerow_testkit::{
+    Board, Lan, Unflushed, board_number, form_mesh, random_bytes, until, until_formed, until_some,
+    until_within,
+};
 use serde_json::Value;
 
-use crate::harness::boards::copy_operator;
+use crate::harness::boards::{copy_operator, shut_down};
+use crate::harness::database::{Cluster, Engine, SLOW};
 use crate::harness::program::{HEDGEROW, assert_contains, file};
-use crate::remedies::{entry, proposed};
+use crate::in_place::flip_bit;
+use crate::remedies::{entry, force_the_proposed_recovery};
+use crate::update::{RELEASE_0_4, released};
 
 /// The board at the other site.
 const OFFICE: usize = 2;
@@ -74,7 +81,7 @@ impl Sites {
 
     /// Waits until the reported lag says that the follower has all that was written before this call.
     fn until_nothing_is_missing(&self) {
-        let start = std::time::Instant::now();
+        let start = Instant::now();
         until("the follower has the writes", || {
             let waited = start.elapsed().as_millis();
             // The active learns of a write within a quarter of a second.
@@ -107,15 +114,8 @@ fn one_command_continues_on_the_follower_after_the_loss_of_a_site() {
         sites.until_nothing_is_missing();
         (0..OFFICE).for_each(|board| sites.kill(board));
 
-        let office = &sites.boards[OFFICE];
-        let command =
-            until_some("status names the command", || proposed(office, "only-follower").pop());
-        let mut words = Vec::from_iter(command.iter().map(String::as_str));
-        let refusal = office.try_json(&words).failure(2, "not-forced");
+        let refusal = force_the_proposed_recovery(&sites.boards[OFFICE], "only-follower");
         assert_contains(&refusal, &["of a on pi-2", " ago"]);
-
-        words.push("--force");
-        until("the old lease is over", || office.try_json(&words).code == Some(0));
         assert_eq!(sites.lines(OFFICE), "tulip\n".repeat(4), "with the engine {engine}");
     }
 }
@@ -164,7 +164,7 @@ fn a_former_active_does_not_report_the_follower_as_behind() {
     sites.until_followed_by(OFFICE);
 
     // The threshold is 4 s. A true lag on a busy computer ends by itself.
-    std::thread::sleep(std::time::Duration::from_secs(12));
+    std::thread::sleep(Duration::from_secs(12));
     until("no problem remains", || entry(&sites.boards[former], "follower-behind").is_none());
 }
 
@@ -205,4 +205,109 @@ fn the_follower_of_a_job_is_not_behind_between_two_runs() {
     let Some(sites) = Sites::with_service(job) else { return };
     let is_complete = || sites.listed(OFFICE)["follower"]["lag_ms"] == 0;
     until("the follower has the last state", is_complete);
+}
+
+#[test]
+fn a_scrub_repairs_the_third_copy_from_the_active() {
+    let Some(sites) = Sites::new("") else { return };
+    let (active, data) = (&sites.boards[sites.role("active")], random_bytes(1, 100_000));
+    fs::write(active.home.join("services/a/state/data"), &data).unwrap();
+    sites.boards[0].json(&["checkpoint", "a"]);
+    let copy = sites.boards[OFFICE].home.join("copies/a.0/.in-place/folder/data");
+    until("the follower has the file", || fs::read(&copy).is_ok_and(|it| it == data));
+
+    flip_bit(&copy, 9000);
+    let report = sites.boards[0].json(&["scrub", "a"]);
+    let found = &report["copies"][2]["result"];
+    assert!(found["damaged"] == 1 && found["repaired"] == 1, "{report}");
+    assert!(fs::read(&copy).unwrap() == data);
+}
+
+#[test]
+fn a_follower_with_a_full_card_keeps_its_copy_through_power_cuts() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.extensions = "replicate: { copies: 3 }";
+    let writer = cluster.run_database("db", Engine::Sqlite).unwrap();
+    let roles = cluster.until_protected("db", 0, |_| true);
+    let boards = &cluster.mesh.boards;
+    boards[1..].iter().for_each(|board| copy_operator(&boards[0], board));
+    let shell = |cluster: &Cluster, board: usize, script: &str| {
+        cluster.mesh.boards[board].text(&["exec", "db", "--", "sh", "-c", script])
+    };
+    let lag_ms = |cluster: &Cluster| {
+        cluster.mesh.boards[roles.active].json(&["ps", "db"])[0]["follower"]["lag_ms"].as_u64()
+    };
+
+    assert_eq!(shell(&cluster, roles.active, "echo tulip >/data/a; sync /data/a").code, Some(0));
+    let written = Instant::now();
+    until_within("the follower has the file", SLOW, || {
+        lag_ms(&cluster).is_some_and(|ms| u128::from(ms) + 500 < written.elapsed().as_millis())
+    });
+
+    cluster.mesh.card(roles.idle).fill();
+    let large = "dd if=/dev/urandom of=/data/b bs=1M count=20 conv=fsync";
+    assert_eq!(shell(&cluster, roles.active, large).code, Some(0));
+    until_within("the follower falls behind", SLOW, || lag_ms(&cluster) > Some(10_000));
+    writer.until_commit_after(Instant::now());
+    drop(writer);
+
+    cluster.mesh.cut_power(&[0, 1, 2], Unflushed::Lost);
+    cluster.mesh.power_on(roles.idle);
+    cluster.mesh.card(roles.idle).free();
+    cluster.mesh.up(roles.idle);
+    force_the_proposed_recovery(&cluster.mesh.boards[roles.idle], "only-follower");
+    until_within("it has the file", SLOW, || {
+        shell(&cluster, roles.idle, "cat /data/a").out.trim() == "tulip"
+    });
+    let checked = shell(&cluster, roles.idle, "sqlite3 /data/db 'pragma integrity_check'");
+    assert_eq!(checked.out.trim(), "ok", "{checked:?}");
+}
+
+#[test]
+fn one_command_continues_on_a_follower_that_was_replacing_the_standby() {
+    let Some(mut sites) = Sites::new("") else { return };
+    copy_operator(&sites.boards[0], &sites.boards[OFFICE]);
+    let (active, standby) = (sites.role("active"), sites.role("standby"));
+    sites.append_line(active);
+    sites.until_nothing_is_missing();
+
+    // The follower cannot become ready while this file is on its way.
+    sites.lan.limit_rate(OFFICE, 1_000_000);
+    let large = sites.boards[active].home.join("services/a/state/large");
+    fs::write(large, random_bytes(1, 20 << 20)).unwrap();
+    sites.kill(standby);
+    until("the follower is being filled", || sites.boards[OFFICE].instance("a")["fill"] == "pi-2");
+    sites.kill(active);
+
+    let refusal = force_the_proposed_recovery(&sites.boards[OFFICE], "only-follower");
+    assert_contains(&refusal, &["of a on pi-2", " ago"]);
+    assert_eq!(sites.lines(OFFICE), "tulip\ntulip\n");
+}
+
+#[test]
+fn a_board_of_0_4_is_no_follower_until_it_is_updated() {
+    let Some(old) = released(RELEASE_0_4) else { return };
+    let up = |board: &mut Board, index| board.up_with(&format!("pi-{index}"), &["--preset", "wan"]);
+    let mut boards = form_mesh(HEDGEROW, 3, |board, index| {
+        if index == 2 {
+            board.program = old.clone();
+        }
+        up(board, index);
+    });
+    until_formed(&boards);
+    boards[0].json(&["drain", "pi-2"]);
+    boards[0].run("a.toml", SERVICE);
+    until("it is protected", || boards[0].instance("a")["ready"] == true);
+    boards[0].json(&["undrain", "pi-2"]);
+    let problem = until_some("status says so", || entry(&boards[0], "no-follower"));
+    assert_contains(&problem.to_string(), &["update boards of older releases"]);
+    assert!(boards[0].json(&["ps"])[0]["follower"].is_null());
+
+    assert_eq!(shut_down(&mut boards[2]), Some(0));
+    boards[2].program = HEDGEROW.into();
+    up(&mut boards[2], 2);
+    until("it follows", || {
+        let follower = &boards[0].json(&["ps"])[0]["follower"];
+        follower["board"] == "pi-2" && follower["lag_ms"].is_u64()
+    });
 }

@@ -387,7 +387,7 @@ fn disk_kib(folder: &Path) -> u64 {
 }
 
 /// As a faulty card would, it leaves the time of the file as it is.
-fn flip_bit(path: &Path, offset: u64) {
+pub(crate) fn flip_bit(path: &Path, offset: u64) {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
     let modified = file.metadata().unwrap().modified().unwrap();
     file.read_exact_at(&mut byte, offset).unwrap();

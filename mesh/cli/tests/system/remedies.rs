@@ -10,20 +10,41 @@ use crate::harness::program::{HEDGEROW, file};
 
 const SERVICE: &str = "name = 'a'\ncommand = ['sleep', '999']\nstate = 'state'\n";
 
-/// The problem or notice with this code.
-pub(crate) fn entry(board: &Board, code: &str) -> Option<Value> {
-    let status = board.status()?;
-    let entries = ["problems", "notices"].into_iter().filter_map(|list| status[list].as_array());
-    entries.flatten().find(|entry| entry["code"] == code).cloned()
+/// The problems and notices with this code.
+fn entries(board: &Board, code: &str) -> Vec<Value> {
+    let status = board.status().unwrap_or_default();
+    let all = ["problems", "notices"].into_iter().filter_map(|list| status[list].as_array());
+    all.flatten().filter(|entry| entry["code"] == code).cloned().collect()
 }
 
-/// The arguments of each command that the entry with this code proposes.
+/// The first problem or notice with this code.
+pub(crate) fn entry(board: &Board, code: &str) -> Option<Value> {
+    entries(board, code).into_iter().next()
+}
+
+/// The arguments of each command that the first entry with this code proposes.
 pub(crate) fn proposed(board: &Board, code: &str) -> Vec<Vec<String>> {
-    let entry = entry(board, code).unwrap_or_default();
+    commands_in(&entry(board, code).unwrap_or_default())
+}
+
+fn commands_in(entry: &Value) -> Vec<Vec<String>> {
     let texts = ["text", "next"].map(|key| entry[key].as_str().unwrap_or_default());
     let quoted = texts.into_iter().flat_map(|text| text.split('`').skip(1).step_by(2));
     let commands = quoted.filter_map(|text| text.strip_prefix("hedgerow "));
     commands.map(|text| text.split(' ').map(str::to_owned).collect()).collect()
+}
+
+/// Runs the `recover` that an entry with this code proposes. Returns what the command says before it is forced.
+pub(crate) fn force_the_proposed_recovery(board: &Board, code: &str) -> String {
+    let command = until_some("status names the command", || {
+        entries(board, code).iter().flat_map(commands_in).find(|words| words[0] == "recover")
+    });
+    let mut words = Vec::from_iter(command.iter().map(String::as_str));
+    let refusal = board.try_json(&words).failure(2, "not-forced");
+
+    words.push("--force");
+    until("the old lease is over", || board.try_json(&words).code == Some(0));
+    refusal
 }
 
 /// Runs all that an entry proposes. A command may be refused until the leases of a dead board are over.
@@ -128,13 +149,7 @@ fn the_advice_for_a_service_with_only_an_older_copy_names_its_age_and_continues(
     assert!(lan.plug(standby, true));
 
     let survivor = &boards[standby];
-    let command = until_some("status names the command", || {
-        proposed(survivor, "board-down").into_iter().find(|it| it[0] == "recover")
-    });
-    let mut words = Vec::from_iter(command.iter().map(String::as_str));
-    assert!(survivor.try_json(&words).failure(2, "not-forced").contains(" ago"));
-    words.push("--force");
-    until("the old lease is over", || survivor.try_json(&words).code == Some(0));
+    assert!(force_the_proposed_recovery(survivor, "board-down").contains(" ago"));
     until("the service runs there", || {
         let row = survivor.instance("a");
         row["state"] == "running" && board_number(&row["active"]) == standby

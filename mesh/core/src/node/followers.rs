@@ -15,12 +15,22 @@ impl Node {
     pub fn followers(&self, now: Time) -> Vec<(Instance, FollowerView)> {
         let table = self.best_table();
         let view = |row: &Row| {
-            let node = table.follower(row)?;
+            let node = self.reported_follower(row)?;
             let lag_ms = self.follower_lag(now, row, node).map(|lag| lag.as_millis() as u64);
             let (board, up) = (self.name_of(&node), self.members.is_up(&node));
             Some((row.instance(), FollowerView { board, node, up, lag_ms }))
         };
         table.rows.iter().filter_map(view).collect()
+    }
+
+    /// The follower of a row for the operator. A follower that is being filled to become the standby counts again when the
+    /// active is down: the fill cannot continue, and its copy may be the last one.
+    #[doc(hidden)]
+    pub fn reported_follower(&self, row: &Row) -> Option<NodeId> {
+        let table = self.best_table();
+        let named = table.named_follower(row)?;
+        let is_fill_interrupted = row.fill == Some(named) && !self.members.is_up(&row.active);
+        if is_fill_interrupted { Some(named) } else { table.follower(row) }
     }
 
     /// The board that gets the data of an instance besides those in the last `Serve`.

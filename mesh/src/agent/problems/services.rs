@@ -231,14 +231,14 @@ impl Facts<'_> {
         self.dead(view.standby.as_deref()).filter(|board| !self.drained.contains(board))
     }
 
-    /// The arguments of `recover`, if the standby or the next one is up, but may not take over.
+    /// The arguments of `recover`, if the standby is up, but may not take over.
     fn recovery(&self, it: &Examined) -> Option<String> {
         let Reason::Service(ServiceReason::Down(_)) = it.reason else { return None };
         let up = |name: &String| {
             let mut boards = self.status.nodes.iter();
             boards.find(|board| board.name == *name && board.board_state() == BoardState::Up)
         };
-        let source = it.view.standby.iter().chain(&it.view.fill).find_map(up)?;
+        let source = it.view.standby.as_ref().and_then(up)?;
         Some(format!("{} --from {}", it.view.instance, quote(&self.name_of(source))))
     }
 

@@ -64,8 +64,9 @@ fn fault(node: &Node, row: &Row) -> Option<Remark> {
 /// Names the command that continues on the follower, if no other board of the instance is up.
 fn last_copy(node: &Node, row: &Row, program: &str) -> Option<Remark> {
     let (table, members) = (node.best_table(), node.members());
-    let follower = table.follower(row).filter(|follower| members.is_up(follower))?;
-    if row.removing || row.retiring || row.boards().any(|board| members.is_up(&board)) {
+    let follower = node.reported_follower(row).filter(|follower| members.is_up(follower))?;
+    let is_another_board_up = row.boards().any(|board| board != follower && members.is_up(&board));
+    if row.removing || row.retiring || is_another_board_up {
         return None;
     }
 
