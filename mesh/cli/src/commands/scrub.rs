@@ -45,6 +45,7 @@ pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome
     let (orders, mut copies) = (context.orders(), Vec::new());
     for view in instances.iter().filter(|it| !it.is_everywhere()) {
         let follower = status.followers.get(&view.instance).map(|it| &it.node);
+        // A follower that replaces the standby is among the boards, too.
         let follower = follower.filter(|node| !view.boards.contains(node));
         for id in view.boards.iter().chain(follower) {
             let node = nodes.iter().find(|it| it.node == *id);

@@ -277,6 +277,8 @@ fn one_command_continues_on_a_follower_that_was_replacing_the_standby() {
     fs::write(large, random_bytes(1, 20 << 20)).unwrap();
     sites.kill(standby);
     until("the follower is being filled", || sites.boards[OFFICE].instance("a")["fill"] == "pi-2");
+    let scrubbed = sites.boards[OFFICE].try_json(&["scrub", "a"]).out;
+    assert_eq!(scrubbed.matches(r#""pi-2""#).count(), 1, "each copy is read once: {scrubbed}");
     sites.kill(active);
 
     let refusal = force_the_proposed_recovery(&sites.boards[OFFICE], "only-follower");
