@@ -8,6 +8,7 @@
 #[path = "../../tests/harness/mod.rs"]
 mod harness;
 
+mod applications;
 mod backup;
 mod balancer;
 mod client;
@@ -28,7 +29,9 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 26] = [
+const MEASUREMENTS: [(&str, fn()); 28] = [
+    ("applications-three", applications::three_boards),
+    ("applications-witness", applications::two_boards_and_a_witness),
     ("backup", backup::versus_restic),
     ("offsite", backup::offsite),
     ("balancer", balancer::versus_haproxy),
