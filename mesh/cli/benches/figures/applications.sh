@@ -36,7 +36,9 @@ postgres='
 project postgres 5432 "postgres initdb setpriv" "$postgres" "${1%bin}"lib/{plpgsql,dict_snowball}.so /usr/share/{postgresql,zoneinfo}
 
 project sqlite 7001 sqlite3 'exec nc -ll -p 7001 -e /bin/sqlite3 -bail -cmd ".timeout 9000" /data/db'
-project etcd 2379 etcd 'exec etcd --data-dir /data/etcd --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://127.0.0.1:2379'
+# Some builds of etcd ask the DNS for localhost, the default address for peers. This LAN has no DNS server.
+project etcd 2379 etcd 'exec etcd --data-dir /data/etcd --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://127.0.0.1:2379 \
+  --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 --initial-cluster default=http://127.0.0.1:2380'
 project prometheus 9090 prometheus 'touch /settings; exec prometheus --config.file /settings --storage.tsdb.path /data'
 project caddy 8080 caddy 'exec caddy file-server --listen :8080 --root /www'
 project registry 5000 docker-registry '
