@@ -61,6 +61,8 @@ async fn a_board_that_is_cut_off_reads_its_last_value_as_stale_also_after_a_rest
     assert_eq!(changes.next().await, Some((None, false)));
     map(&meshes, 1).put("a", &1).await.unwrap();
     while changes.next().await.unwrap() != (Some(1), false) {}
+    // Board 2 may run the maps, which confirm writes before a standby could take over.
+    until_protected(&meshes).await;
     meshes.inject_faults(Duration::ZERO).await.unwrap();
     meshes.cut(&[2]);
     map(&meshes, 1).put("a", &2).await.unwrap();
