@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::service::containers::{RestartContainer, Until, is_awaited};
 use serde::{Deserialize, Serialize};
-use tokio::process::Child;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
 use super::error::{HealthError, RuncError};
 use super::failures::Failures;
 use super::plan::{Plan, Planned};
+use super::process::Process;
 use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
 use super::signs::{Signs, is_crash};
@@ -310,9 +310,9 @@ impl Container {
         Self { runc: Runc::new(&group.service, &planned.container.name), group, planned }
     }
 
-    /// Runs and restarts the container until it ends permanently. `restored` is the runc process of a container that
+    /// Runs and restarts the container until it ends permanently. `restored` is the first process of a container that
     /// already runs. An error ends the service.
-    pub(super) async fn supervise(self, restored: Option<Child>) -> Result<(), Failure> {
+    pub(super) async fn supervise(self, restored: Option<Process>) -> Result<(), Failure> {
         match self.state() {
             _ if restored.is_none() && self.group.runs_of(&self.runc.name).is_stopped => {}
             State::Ended(code) => {
@@ -331,7 +331,7 @@ impl Container {
         self.repeat(restored).await
     }
 
-    async fn repeat(&self, mut restored: Option<Child>) -> Result<(), Failure> {
+    async fn repeat(&self, mut restored: Option<Process>) -> Result<(), Failure> {
         let (mut failures, mut was_unhealthy) = (Failures::default(), false);
         while self.wait_while_stopped(&mut failures).await {
             let (end, worked) = self.run(restored.take(), &failures).await;
@@ -463,16 +463,16 @@ impl Container {
     }
 
     /// Runs the container once. Returns how the run ended, and for how long the container worked.
-    async fn run(&self, restored: Option<Child>, failures: &Failures) -> (End, Duration) {
+    async fn run(&self, restored: Option<Process>, failures: &Failures) -> (End, Duration) {
         self.group.runs.send_modify(|all| {
             let runs = all.entry(self.runc.name.clone()).or_default();
             let (count, last) = (runs.count.saturating_add(1), Some(Instant::now()));
             *runs = Runs { count, last, ..Runs::default() };
         });
-        let runc = match restored {
-            Some(runc) => runc,
+        let process = match restored {
+            Some(process) => process,
             None => match self.start().await {
-                Ok(runc) => runc,
+                Ok(process) => process,
                 Err(why) => return (End::NotStarted(why), Duration::ZERO),
             },
         };
@@ -486,7 +486,7 @@ impl Container {
             pending().await
         };
         let end = tokio::select! {
-            end = self.watch(runc) => end,
+            end = self.watch(process) => end,
             never = recovers => never,
         };
         match end {
@@ -548,15 +548,15 @@ impl Container {
         Ok(())
     }
 
-    async fn start(&self) -> Result<Child, RuncError> {
+    async fn start(&self) -> Result<Process, RuncError> {
         let started = super::start::start(&self.group, &self.planned, &self.runc).await;
         started.inspect(|_| self.set(State::Runs))
     }
 
     /// Returns when the container has ended.
-    async fn watch(&self, mut runc: Child) -> End {
+    async fn watch(&self, mut process: Process) -> End {
         let end = tokio::select! {
-            ended = runc.wait() => return match *self.group.stopping.borrow() {
+            ended = process.wait() => return match *self.group.stopping.borrow() {
                 true => End::Stopped,
                 false => End::Code(ended.map_or(1, code_of)),
             },
@@ -575,7 +575,7 @@ impl Container {
         let Planned { container, image, .. } = &self.planned;
         let signal = container.stop_signal.as_ref().or(image.stop_signal.as_ref());
         self.runc.signal(signal.filter(|it| !it.is_empty()).map_or("TERM", |it| it)).await;
-        if timeout(container.stop_grace(), runc.wait()).await.is_err() {
+        if timeout(container.stop_grace(), process.wait()).await.is_err() {
             eprintln!(
                 "hedgerow: container {} is killed, because it has not ended {:?} after its stop signal. If it needs \
                  longer to save its data, raise `stop_grace_period`",
@@ -583,7 +583,7 @@ impl Container {
                 container.stop_grace()
             );
             self.runc.signal("KILL").await;
-            let _ = runc.wait().await;
+            let _ = process.wait().await;
         }
         end
     }

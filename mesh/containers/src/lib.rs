@@ -37,6 +37,7 @@ pub mod plan;
 mod ports;
 #[doc(hidden)]
 pub mod probe;
+mod process;
 pub mod reports;
 mod root;
 mod runc;

@@ -39,6 +39,7 @@ use super::container::{Group, State, States};
 use super::error::{DumpError, InContainer, RuncError};
 use super::pages;
 use super::plan::{FOLDER, Plan};
+use super::process::Process;
 use super::runc::{self, Runc, Streams};
 
 const SOCKET: &str = "memory.sock";
@@ -113,11 +114,11 @@ impl Memory {
         Ok(settings)
     }
 
-    /// Restores the containers that ran when their memory was saved. Returns the runc process for each container name.
+    /// Restores the containers that ran when their memory was saved. Returns the first process of each container.
     pub(super) async fn restore(
         &self,
         group: &Group,
-    ) -> Result<BTreeMap<String, Child>, InContainer<RuncError>> {
+    ) -> Result<BTreeMap<String, Process>, InContainer<RuncError>> {
         let running = group.running(&group.states.borrow());
         let restore = async |runc: &Runc| {
             let restored = self.restore_one(runc, group.streams(runc)).await;
@@ -129,7 +130,7 @@ impl Memory {
         join_all(running.iter().map(restore)).await.into_iter().collect()
     }
 
-    async fn restore_one(&self, runc: &Runc, streams: Streams) -> Result<Child, RuncError> {
+    async fn restore_one(&self, runc: &Runc, streams: Streams) -> Result<Process, RuncError> {
         let (packed, images) = self.folders(runc).map_err(RuncError::Images)?;
         let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
         unpacked.map_err(RuncError::Images)?;

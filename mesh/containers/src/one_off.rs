@@ -84,7 +84,7 @@ impl OneOff {
 
     /// Kills the container if it runs, and removes its files. The next start of the service removes what is left.
     pub async fn remove(self) {
-        let _ = self.runc.command().args(["delete", "--force", &self.runc.name]).output().await;
+        self.runc.delete().await;
         let _ = unmount(root::path(&self.runc.bundle), UnmountFlags::DETACH);
         let own = self.service.join(FOLDER);
         if let (Ok(folder), Ok(bundle)) = (Folder::open(&own), self.runc.bundle.strip_prefix(&own))

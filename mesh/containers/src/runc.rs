@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use hedgerow_sys::text::without_arguments;
@@ -14,11 +14,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::{HealthError, RuncError};
 use super::output;
 use super::plan::FOLDER;
+use super::process::{Process, Subreaper};
 
 /// Timeouts are counted in such steps, so a pause of the whole service uses up only one.
 const STEP: Duration = Duration::from_millis(100);
 /// The timeout for a start. This is enough to restore much memory on a slow board.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long runc may take to end after its health check was killed.
+const REAP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// One container, as runc knows it.
@@ -52,10 +55,10 @@ impl Runc {
         &self,
         images: Option<&Path>,
         streams: Streams,
-    ) -> Result<Child, RuncError> {
+    ) -> Result<Process, RuncError> {
         if self.state_dir.join(&self.name).exists() {
-            // A runc that was killed has left its state files.
-            self.run_quietly(&["delete", "--force", &self.name]).await;
+            // A supervisor that was killed has left the state files.
+            self.delete().await;
         }
         let pid_file = self.bundle.join("pid");
         let _ = fs::remove_file(&pid_file);
@@ -63,17 +66,55 @@ impl Runc {
             None => self.logged("run"),
             Some(images) => self.with_images("restore", images),
         };
-        command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&pid_file).arg(&self.name);
-        if streams.stdin_blocks {
-            // A terminal without input. runc gives a container a terminal only if runc has one itself.
-            command.stdin(File::options().read(true).write(true).open("/dev/ptmx")?);
-        }
+        command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&pid_file);
         if streams.labelled {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        } else {
+            command.stdout(reopen_output(1)?).stderr(reopen_output(2)?);
         }
-        let mut runc = command.spawn().map_err(RuncError::Missing)?;
+        if !streams.stdin_blocks {
+            return self.start_detached(command).await;
+        }
+
+        // A terminal without input. runc gives a container a terminal only if runc has one itself.
+        command.stdin(File::options().read(true).write(true).open("/dev/ptmx")?);
+        let mut runc = self.spawn_with_output(command)?;
+        self.wait_for(&mut runc, &pid_file, START_TIMEOUT).await?;
+        Ok(Process::Attached(runc))
+    }
+
+    /// Only a detached container gets `/dev/null` as its input, as with Docker. Otherwise runc puts a pipe between them,
+    /// and programs such as Samba end when that pipe closes.
+    async fn start_detached(&self, mut command: Command) -> Result<Process, RuncError> {
+        let _subreaper = Subreaper::begin()?;
+        command.arg("--detach");
+        let mut runc = self.spawn_with_output(command)?;
+        let Some(ended) = wait_within(&mut runc, START_TIMEOUT).await else {
+            kill(&mut runc).await;
+            self.delete().await;
+            return Err(RuncError::Timeout(START_TIMEOUT));
+        };
+        match (ended?, self.pid()) {
+            (status, Some(pid)) if status.success() => {
+                Ok(Process::Detached { runc: self.clone(), pid, status: None })
+            }
+            (status, _) => Err(self.failure(status)),
+        }
+    }
+
+    fn spawn_with_output(&self, mut command: Command) -> Result<Child, RuncError> {
+        let mut runc = command.arg(&self.name).spawn().map_err(RuncError::Missing)?;
         output::forward(&mut runc, &self.name);
-        self.wait_for(&mut runc, &pid_file, START_TIMEOUT).await.map(|()| runc)
+        Ok(runc)
+    }
+
+    /// Kills what is left of the container, and removes its cgroup and its state files.
+    pub(super) async fn delete(&self) {
+        // Newer versions of runc pause for each forced removal, also if the container has ended.
+        self.run_quietly(&["delete", &self.name]).await;
+        if self.state_dir.join(&self.name).exists() {
+            self.run_quietly(&["delete", "--force", &self.name]).await;
+        }
     }
 
     /// Begins to write the memory of the container to `images`.
@@ -96,7 +137,7 @@ impl Runc {
                 return Ok(());
             }
             if let Some(status) = ended {
-                return Err(self.last_error().map_or(RuncError::Failed(status), RuncError::Logged));
+                return Err(self.failure(status));
             }
             if waited > limit {
                 kill(runc).await;
@@ -114,14 +155,18 @@ impl Runc {
         let _ = fs::remove_file(&pid_file);
         let mut command = self.command();
         command.args(["exec", "--pid-file"]).arg(&pid_file).arg(&self.name).args(args);
-        let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let mut runc = spawned?;
+        // runc must outlive the check and reap it, because a container cannot end while it has a zombie process.
+        command.kill_on_drop(false);
+        let mut runc = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         let Some(ended) = wait_within(&mut runc, limit).await else {
             // Kills the check. The check is not a child of the container, so it would block each later checkpoint.
             let id = fs::read_to_string(&pid_file).ok().and_then(|id| id.trim().parse().ok());
             if let Some(id) = id.and_then(Pid::from_raw) {
                 let _ = kill_process_group(id, Signal::KILL);
                 let _ = kill_process(id, Signal::KILL);
+            }
+            if wait_within(&mut runc, REAP_TIMEOUT).await.is_none() {
+                kill(&mut runc).await;
             }
             return Err(HealthError::Timeout(limit));
         };
@@ -196,6 +241,10 @@ impl Runc {
         self.bundle.join("runc.log")
     }
 
+    fn failure(&self, status: ExitStatus) -> RuncError {
+        self.last_error().map_or(RuncError::Failed(status), RuncError::Logged)
+    }
+
     fn last_error(&self) -> Option<String> {
         let message = Self::last_error_in(&self.log())?;
         // runc quotes the program, and repeats it before the cause.
@@ -214,6 +263,11 @@ impl Runc {
     }
 }
 
+/// Opens an output of this process again, so that a container which makes its output non-blocking does not change ours.
+fn reopen_output(descriptor: u8) -> io::Result<File> {
+    File::options().append(true).open(format!("/proc/self/fd/{descriptor}"))
+}
+
 /// Kills a command of runc together with its CRIU.
 pub(super) async fn kill(runc: &mut Child) {
     if let Some(group) = runc.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
@@ -223,10 +277,7 @@ pub(super) async fn kill(runc: &mut Child) {
 }
 
 /// Waits for a command. None: it has run for longer than `left`.
-async fn wait_within(
-    runc: &mut Child,
-    mut left: Duration,
-) -> Option<io::Result<std::process::ExitStatus>> {
+async fn wait_within(runc: &mut Child, mut left: Duration) -> Option<io::Result<ExitStatus>> {
     while !left.is_zero() {
         if let Ok(ended) = timeout(left.min(STEP), runc.wait()).await {
             return Some(ended);

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use futures::future::join_all;
 use hedgerow_core::service::containers::{Container, Mount, Source};
-use tokio::process::Child;
 
 use super::container::Group;
 use super::error::RuncError;
 use super::mounts::board::real_path;
 use super::plan::Planned;
+use super::process::Process;
 use super::runc::Runc;
 use super::{apparmor, bundle, devices, mounts, root};
 
@@ -18,7 +18,7 @@ pub(super) async fn start(
     group: &Group,
     planned: &Planned,
     runc: &Runc,
-) -> Result<Child, RuncError> {
+) -> Result<Process, RuncError> {
     bundle::check_ulimits(&planned.container)?;
     let root = root::path(&runc.bundle);
     let streams = group.streams(runc);

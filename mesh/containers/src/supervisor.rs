@@ -94,8 +94,8 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     agent_link.accept_clients();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
-        let runc = restored.remove(&planned.container.name);
-        running.spawn_boxed(Container::new(group.clone(), planned.clone()).supervise(runc));
+        let process = restored.remove(&planned.container.name);
+        running.spawn_boxed(Container::new(group.clone(), planned.clone()).supervise(process));
     }
     if let Some(memory) = memory {
         spawn(memory.serve(group.clone()));
