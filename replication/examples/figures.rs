@@ -45,7 +45,7 @@ fn run(dir: &Path, live: &Path, pages: usize, permille: usize) -> Result<(), Box
     };
     let (mut active, mut standby) = (open("active")?, open("standby")?);
     println!(
-        "state {} KiB, {} of {pages} pages dirty",
+        "snapshot {} KiB, {} of {pages} pages dirty",
         (pages * PAGE) >> 10,
         pages * permille / 1000
     );
@@ -75,7 +75,7 @@ fn measure_busy_service(
 ) -> Result<(), Box<dyn Error>> {
     const STATES: usize = 10;
     const WRITES: usize = 5;
-    println!("-- {STATES} states, {} pages written for each", WRITES + 1);
+    println!("-- {STATES} snapshots, {} pages written for each", WRITES + 1);
     let mut folder = TrackedFolder::new(live, 4096, true)?;
     let (mut written, mut stored, mut pauses) = (0, 0, Vec::new());
     for number in 0..=STATES {

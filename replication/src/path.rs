@@ -27,7 +27,7 @@ pub struct RelPath(Vec<u8>);
 
 /// Why bytes are not a [`RelPath`].
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
-#[error("path {path:?} {why}: a state may only name what lies inside its own folder")]
+#[error("path {path:?} {why}: a snapshot may only name what lies inside its own folder")]
 pub struct PathError {
     /// The path, lossily and cut to 80 characters.
     pub path: String,

@@ -34,7 +34,7 @@ pub enum WireError {
         known: [u8; 4],
     },
     /// The encoded value is longer than its limit.
-    #[error("{bytes} bytes, the limit is {bytes_max}: refuse it, or split the state")]
+    #[error("{bytes} bytes, the limit is {bytes_max}: refuse it, or split the snapshot")]
     TooLong {
         /// Length offered.
         bytes: u64,

@@ -58,11 +58,11 @@ export function capital(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-/** A sentence of the board without the numbers of epochs and states. @param {string} text */
+/** A sentence of the board without the numbers of epochs and snapshots. @param {string} text */
 export function withoutNumbers(text) {
   return text
     .replace(/, epoch \d+/g, "")
-    .replace(/\bfrom state \d+\.\d+, of /, "from the state of ")
+    .replace(/\bfrom (?:snapshot|state) \d+\.\d+, of /, "from the snapshot of ")
     .replace(/^The checkpoint \d+\.\d+ /, "A checkpoint ");
 }
 

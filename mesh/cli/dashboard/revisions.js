@@ -33,7 +33,7 @@ export function fileTab(service, number) {
     return loaded(answer, (/** @type {RevisionFiles} */ it) => [
       h(
         "div.spread",
-        muted(`Revision ${revision.number}, ordered ${timeOf(revision, format.ago)}. Secrets are hidden.`),
+        muted(`Revision ${revision.number}, deployed ${timeOf(revision, format.ago)}. Secrets are hidden.`),
         pull(it),
       ),
       !revision.is_present &&

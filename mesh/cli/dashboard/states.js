@@ -26,7 +26,7 @@ export function statesTab(mesh, service, name) {
   return [
     history(service, instance),
     section("Backups", null, backups(service, instance)),
-    section("Older states", h("div.actions", picker, saveButton(instance)), states(service, instance)),
+    section("Snapshots", h("div.actions", picker, saveButton(instance)), states(service, instance)),
     section(
       "Drills",
       muted("A standby starts its copy without a network, to prove that it works."),
@@ -140,7 +140,7 @@ function drills({ boards }, instances) {
 /** @param {string} instance */
 function saveButton(instance) {
   const save = () => give({ title: `Saving ${instance}`, path: url`/v1/services/${instance}/checkpoint` });
-  return orderButton("Save a state now", save);
+  return orderButton("Take a snapshot now", save);
 }
 
 /** @param {Service} service @param {string} instance */
@@ -172,19 +172,20 @@ function states(service, instance) {
               .sort(format.byName)
               .join(", "),
         },
-        { title: "Details", kind: "text", cell: (it) => details(`State ${it.state}`) },
+        { title: "Details", kind: "text", cell: (it) => details(`Snapshot ${it.state}`) },
         { title: "Restore", kind: "actions", cell: restore },
       ];
       const rows = all.states.filter((it) => copies(it)[0] === it);
       const kept = all.before_updates ?? [];
       return [
-        all.silent.length > 0 && callout("off", `No answer from ${all.silent.join(", ")}: there may be more states.`),
+        all.silent.length > 0 &&
+          callout("off", `No answer from ${all.silent.join(", ")}: there may be more snapshots.`),
         rows.length
           ? h(
               "div.saved",
-              table(`States of ${instance}`, columns, rows, (it) => it.state),
+              table(`Snapshots of ${instance}`, columns, rows, (it) => it.state),
             )
-          : !kept.length && empty("No state is kept", h("p", "The service has no data, or has not saved any yet.")),
+          : !kept.length && empty("No snapshot is kept", h("p", "The service has no data, or has not saved any yet.")),
         kept.length > 0 && beforeUpdates(service, instance, kept),
       ];
     },
@@ -200,13 +201,13 @@ function beforeUpdates(service, instance, kept) {
     {
       title: "Details",
       kind: "text",
-      cell: (it) => details(`State ${it.state}${it.revision ? ` of revision ${it.revision}` : ""}`),
+      cell: (it) => details(`Snapshot ${it.state}${it.revision ? ` of revision ${it.revision}` : ""}`),
     },
     { title: "Files", kind: "actions", cell: (it) => filesLink(service, instance, { id: it.state, at: it.at }) },
   ];
   return h(
     "div.saved",
-    table("States from before updates", columns, kept, (it) => it.state),
+    table("Snapshots from before updates", columns, kept, (it) => it.state),
   );
 }
 

@@ -82,7 +82,7 @@ function marksOf(all, backups) {
   /** @type {[string, {at: number | null}[] | undefined][]} */
   const kinds = [
     ["Update", all.before_updates],
-    ["Takeover", all.before_takeovers],
+    ["Failover", all.before_takeovers],
     ["Restore", all.rewinds],
     ["Checkpoint", [...pinned.values()]],
     ["Backup", backups.map((at) => ({ at }))],

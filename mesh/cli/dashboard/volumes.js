@@ -89,7 +89,7 @@ function fieldsOf(origin) {
 
 /** @param {Origin} origin */
 function describe({ at, job }) {
-  return `${job ? "the backup" : "the state"}${at ? ` from ${format.moment(at * 1000)}` : ""}`;
+  return `${job ? "the backup" : "the snapshot"}${at ? ` from ${format.moment(at * 1000)}` : ""}`;
 }
 
 /** The links to the folders above. @param {Folder} folder */

@@ -177,7 +177,7 @@ pub(crate) enum Command {
         #[arg(short, long, default_value = "200ms", value_name = "TIME")]
         interval: hedgerow::orders::Millis,
     },
-    /// Show what has happened: deaths, takeovers, failures and orders.
+    /// Show what has happened: deaths, failovers, failures and deployments.
     ///
     /// Routine events, such as copies and messages on topics, are shown with --verbose, and in JSON.
     Events(EventsArgs),
@@ -210,7 +210,7 @@ pub(crate) enum Command {
     Compose(ComposeArgs),
     /// Start a stopped service again, without its file.
     Start(Names),
-    /// Stop a service. Its state is kept, and `start` starts it again.
+    /// Stop a service. Its data is kept, and `start` starts it again.
     Stop(Names),
     /// Restart a service or one container on its board, and wait until it runs.
     ///
@@ -220,9 +220,9 @@ pub(crate) enum Command {
     Rm(RmArgs),
     /// As `rm`, for the compose project of this folder.
     Down(Names),
-    /// Print the files with which a service was ordered. Secrets are hidden.
+    /// Print the files with which a service was deployed. Secrets are hidden.
     Show(ShowArgs),
-    /// List the revisions of a service: what was ordered, when, and by whom.
+    /// List the revisions of a service: what was deployed, when, and by whom.
     History(HistoryArgs),
     /// Compare two revisions of a service, or files with the service that runs.
     Diff(DiffArgs),
@@ -257,7 +257,7 @@ pub(crate) enum Command {
         /// The service, or one of its instances, such as web.2. The name of a service means its first instance.
         #[arg(value_name = "SERVICE")]
         name: ShortName,
-        /// Move it to this board instead, which gets a copy of its state first.
+        /// Move it to this board instead, which gets a copy of its data first.
         #[arg(long, value_name = "BOARD")]
         to: Option<String>,
         /// Freeze, copy and kill the service. Data that it has not written to its files is lost.
@@ -300,23 +300,23 @@ pub(crate) enum Command {
         #[arg(value_name = "SERVICE")]
         name: ShortName,
     },
-    /// List the states of a service that boards keep, with their times.
+    /// List the snapshots of a service that boards keep, with their times.
     States {
         /// The service.
         #[arg(value_name = "SERVICE")]
         name: ShortName,
     },
-    /// Start a service again from an older state, or bring services back from a backup.
+    /// Start a service again from an older snapshot, or bring services back from a backup.
     Restore(RestoreArgs),
     /// Save the services with their data and secrets in a folder, by SFTP or on S3: encrypted, and only what has changed.
     Backup(BackupArgs),
-    /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
+    /// Write a snapshot of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {
         /// The service.
         #[arg(value_name = "SERVICE")]
         name: ShortName,
-        /// A time or a state, as for `restore` [default: the present state].
-        #[arg(long, value_name = "TIME|STATE")]
+        /// A time or a snapshot, as for `restore` [default: the present data].
+        #[arg(long, value_name = "TIME|SNAPSHOT")]
         at: Option<At>,
         /// The archive, or `-` for standard output.
         file: PathBuf,
@@ -346,7 +346,7 @@ pub(crate) enum Command {
         /// The service. Without it, the mesh is recovered: this board decides alone until other boards become
         /// voters, and each service of which only the follower is left continues there.
         service: Option<ShortName>,
-        /// The board that is to run the service, from the newest state that it has.
+        /// The board that is to run the service, from the newest snapshot that it has.
         #[arg(long, value_name = "BOARD")]
         from: Option<String>,
         /// A board that is dead; repeat it for each board. Only to recover the mesh.
@@ -445,7 +445,7 @@ pub(crate) enum Command {
     },
     /// Prepare the data folder of this board for a return to release 0.4.0.
     ///
-    /// It decompresses the older states and the received write logs, which that release cannot read otherwise. First stop the
+    /// It decompresses the older snapshots and the received write logs, which that release cannot read otherwise. First stop the
     /// services of this board or move them, and stop the agent. Do not start this release again afterwards.
     Downgrade,
     /// Print the script that completes commands and names in a shell.

@@ -67,7 +67,7 @@ fn tip(error: &Error) -> Option<&'static str> {
         ("restore", ErrorKind::ValueValidation | ErrorKind::MissingRequiredArgument)
             if !argument.contains("--from") =>
         {
-            "for a backup, write `hedgerow restore --from DIR [SERVICE]`. For an older state, write `hedgerow restore SERVICE --at TIME`"
+            "for a backup, write `hedgerow restore --from DIR [SERVICE]`. For an older snapshot, write `hedgerow restore SERVICE --at TIME`"
         }
         _ => return None,
     })

@@ -22,7 +22,7 @@ const COMPOSE_EQUIVALENTS: [(&str, &str); 16] = [
     ("state", "`volumes` below a service"),
     ("env", "`environment` below a service"),
     ("environment", "`environment` below a service"),
-    ("secrets", "`environment` or `secrets` below a service: the order is encrypted"),
+    ("secrets", "`environment` or `secrets` below a service: the deployment is encrypted"),
     ("user", "`user` below a service"),
     ("group", "`user: USER:GROUP` below a service"),
     ("networks", "`networks` below a service"),

@@ -211,7 +211,9 @@ impl Group {
         let refusal = match state {
             None => "there is no such container",
             Some(_) if *self.stopping.borrow() => "its service is being stopped",
-            Some(_) if is_left_stopped => "its order leaves it stopped: start the whole service",
+            Some(_) if is_left_stopped => {
+                "its deployment leaves it stopped: start the whole service"
+            }
             Some(State::Waits) if runs.count == 0 => "it still waits for its first start",
             Some(_) => {
                 // A container that had exited before the restored checkpoint has also run once.

@@ -28,7 +28,7 @@ pub(crate) enum SetupError {
     Init(#[source] io::Error),
     #[error("volume {name}: {source}")]
     Volume { name: String, source: io::Error },
-    #[error("{}: {why}. Put a plain file or a folder there, or restore an older state", path.display())]
+    #[error("{}: {why}. Put a plain file or a folder there, or restore an older snapshot", path.display())]
     Refused { path: PathBuf, why: Refused },
     #[error("cannot mount {target}: {source}")]
     Target { target: String, source: io::Error },

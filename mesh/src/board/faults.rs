@@ -63,7 +63,7 @@ pub fn volatile(home: &Path) -> Option<Fault> {
     (!outlives_power_cut(home)).then(|| Fault {
         is_fatal: false,
         text: format!(
-            "a reboot deletes {} (tmpfs), so this board decides nothing and runs no service with a state: choose a \
+            "a reboot deletes {} (tmpfs), so this board decides nothing and runs no service with data: choose a \
              folder on a disk",
             home.display()
         ),
@@ -81,7 +81,7 @@ pub fn disk_space(folder: &Path) -> Option<Fault> {
     (free < FREE_MIN).then(|| Fault {
         is_fatal: false,
         text: format!(
-            "only {} MiB are free in {}. On a full disk, services cannot write, and states cannot be copied",
+            "only {} MiB are free in {}. On a full disk, services cannot write, and snapshots cannot be copied",
             free >> 20,
             folder.display()
         ),

@@ -129,7 +129,7 @@ pub enum HomeError {
     LostJournal(PathBuf),
     /// The folder was on a disk, but a reboot would now discard its changes.
     #[error(
-        "a reboot resets {0} (tmpfs or overlay), but this board votes or keeps a state, and would forget what it has promised. Put the folder on a disk again, or begin with an empty folder and a ticket file"
+        "a reboot resets {0} (tmpfs or overlay), but this board votes or keeps data, and would forget what it has promised. Put the folder on a disk again, or begin with an empty folder and a ticket file"
     )]
     Frozen(PathBuf),
     /// A key that should be here is not.

@@ -56,7 +56,7 @@ pub enum StateError {
     #[error("a checkpoint has at most 4096 blobs: put several values into one")]
     TooMany,
     /// The checkpoint has no blob with that name.
-    #[error("the state has no blob `{0}`: was it written by an older version of this program?")]
+    #[error("the snapshot has no blob `{0}`: was it written by an older version of this program?")]
     Missing(String),
     /// The value cannot be encoded, or not be decoded as the requested type.
     #[error("`{name}`: {why}")]

@@ -18,9 +18,9 @@ pub(crate) enum EverywhereAction {
 /// Why this board cannot execute the order.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EverywhereOrderError {
-    #[error("cannot read its order, which may come from a newer release: {0}")]
+    #[error("cannot read its deployment, which may come from a newer release: {0}")]
     Unreadable(#[from] serde_json::Error),
-    #[error("cannot carry out its order: {0}")]
+    #[error("cannot carry out its deployment: {0}")]
     Invalid(#[from] SpecError),
 }
 

@@ -49,7 +49,7 @@ impl Choices {
             return Ok(());
         };
         let message = format!(
-            "a service that runs everywhere has no state and no standby: leave {option} out"
+            "a service that runs everywhere has no data and no standby: leave {option} out"
         );
         Err(Error::Usage(message))
     }

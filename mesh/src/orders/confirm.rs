@@ -131,7 +131,7 @@ pub(super) async fn pin_on_standby(
     };
     let nodes = session.board.status().await.map_err(|why| why.to_string())?.nodes;
     let board = find_up(&nodes, standby).ok_or_else(|| format!("{standby} is not up"))?;
-    let state = parse_state(state).ok_or_else(|| format!("{state} is no state"))?;
+    let state = parse_state(state).ok_or_else(|| format!("{state} is no snapshot"))?;
 
     let request = Request { awaits_checkpoint: false, pins: Some(state) };
     let answer =

@@ -78,7 +78,7 @@ pub(super) async fn drop_needless_refusal(session: &Session, spec: &mut ServiceS
     if has_log {
         session.warn(&format!(
             "A board has an older release. When all boards are updated, run this file again: otherwise {} keeps hourly and \
-             daily states from then on.",
+             daily snapshots from then on.",
             spec.name
         ));
     }

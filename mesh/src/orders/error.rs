@@ -46,7 +46,7 @@ pub enum Error {
     NameTaken { name: String, other: PathBuf },
     /// The order would leave data behind, or overwrite it.
     #[error(
-        "this order would take data from {name}, so nothing was changed. {parts}. With `--set-aside`, the service continues \
+        "this deployment would take data from {name}, so nothing was changed. {parts}. With `--set-aside`, the service continues \
          without that data, and its board keeps it until you prune it"
     )]
     LeavesData { name: String, parts: String },
@@ -107,7 +107,7 @@ pub enum Error {
     JobFailed(String),
     /// The new version has not passed its trial.
     #[error(
-        "the new version of {name} has failed: {why}. The old version continues from its last state"
+        "the new version of {name} has failed: {why}. The old version continues from its last snapshot"
     )]
     Reverted { name: String, why: String },
     /// The order was accepted, but the service is not gone yet.

@@ -267,15 +267,15 @@ fn not_running(
             many => format!("{} still run the old version", many.join(", ")),
         };
         format!(
-            "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
+            "the update of {name} has halted: {which} does not run as deployed after {seconds} s. {old}. The update \
              continues by itself if {which} recovers"
         )
     } else if stuck.service_state() == ServiceState::Running && stuck.failing {
-        format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
+        format!("{} runs, but not as deployed: {}", stuck.instance, stuck.why)
     } else {
         let cause = if stuck.why.is_empty() { "" } else { ". The cause: " };
         format!(
-            "the order for {name} was accepted, but {which} does not run as ordered after {seconds} s; \
+            "the deployment of {name} was accepted, but {which} does not run as deployed after {seconds} s; \
              `{program} ps` shows its state, and `{program} logs {name}` its output{cause}{}",
             stuck.why
         )

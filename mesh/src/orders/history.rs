@@ -74,7 +74,7 @@ pub(super) async fn known(session: &Session, service: &str) -> Result<History> {
         _ => Err(Error::refused(
             "no-revision",
             format!(
-                "no board that is up knows what was ordered for {service}: start one of its boards"
+                "no board that is up knows what was deployed for {service}: start one of its boards"
             ),
         )),
     }
@@ -279,8 +279,8 @@ pub(super) fn check_signed(
         )
     } else if revision.is_revoked && !is_chosen {
         format!(
-            "a revoked operator has ordered revision {number} of {service}. Read it with `{program} show {service} \
-             {number}`. If it is right, order it with `{program} rollback {service} {number}`"
+            "a revoked operator has deployed revision {number} of {service}. Read it with `{program} show {service} \
+             {number}`. If it is right, deploy it with `{program} rollback {service} {number}`"
         )
     } else {
         return Ok(());

@@ -86,7 +86,7 @@ pub(super) async fn check_data<'a>(
 
     let Some(current) = deployed(session, view).await? else {
         session.warn(&format!(
-            "no board could tell where {} has its data, so nothing has checked that this order keeps it",
+            "no board could tell where {} has its data, so nothing has checked that this deployment keeps it",
             spec.name
         ));
         return Ok(checked);
@@ -198,7 +198,7 @@ async fn left_behind(session: &Session, current: &Deployed, spec: &ServiceSpec) 
     {
         let is_empty = current.files.as_ref().is_some_and(|(_, files)| files.is_empty);
         let part = format!(
-            "Its state is in the folder `{was}`, and the new version has it in `{is}`: to keep it, change that back"
+            "Its data is in the folder `{was}`, and the new version has it in `{is}`: to keep it, change that back"
         );
         return if is_empty { Vec::new() } else { vec![part] };
     }

@@ -70,7 +70,7 @@ pub(super) async fn choose_data(
     let new = new_with_data(session, spec, run.resume).await?;
     if new.is_empty() {
         let why = format!(
-            "this order adds no instance with data to {0}, so nothing is resumed. To replace the data of a \
+            "this deployment adds no instance with data to {0}, so nothing is resumed. To replace the data of a \
              service that exists, remove it with `{1} rm {0}`, and give `--resume=EPOCH` with an epoch from `{1} prune --dry-run`",
             spec.name, session.program
         );
@@ -330,7 +330,7 @@ fn advice(session: &Session, spec: &ServiceSpec, run: &Run, found: &Resumed) -> 
         _ => format!("this command with `--resume={epoch}`"),
     };
     format!(
-        "This order begins without that data. To continue with it, run `{program} rm {new}`, and then {again}. \
+        "This deployment begins without that data. To continue with it, run `{program} rm {new}`, and then {again}. \
          `--fresh` turns this warning off."
     )
 }

@@ -120,11 +120,11 @@ async fn order_and_wait(
     let surplus = running.filter(|view| view.ordinal >= count).count();
     if surplus > 0 {
         session.note(&format!(
-            "The order sets the number of instances of {name} to {count}, so the others end ({surplus})."
+            "The deployment sets the number of instances of {name} to {count}, so the others end ({surplus})."
         ));
     }
 
-    let _step = session.step(Progress::Began(&format!("{name} is ordered")));
+    let _step = session.step(Progress::Began(&format!("{name} is deployed")));
     let mut followed = follow::follow(session, &Goal::of_run(spec, &before, uploads)).await;
     if !before.is_empty() {
         followed = undo::with_undo_advice(session, spec, followed).await;
@@ -166,7 +166,7 @@ async fn give_to_all(Order { session, spec, draft, .. }: Order<'_>) -> Result<St
         other => {
             let why = other.unwrap_or_default().why;
             let message =
-                format!("the order for {name} was accepted, but it does not run here: {why}");
+                format!("the deployment of {name} was accepted, but it does not run here: {why}");
             Err(Error::NotRunning { message, instance: None })
         }
     }

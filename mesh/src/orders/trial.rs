@@ -93,7 +93,7 @@ pub(super) async fn choose(
         Trial::OnStandby
     } else {
         let why = if changes_state {
-            "only one of its two versions has a state"
+            "only one of its two versions has a state folder"
         } else {
             "a board has an older version of Hedgerow"
         };

@@ -136,7 +136,8 @@ async fn required_listings(
         let board_name = node.map_or("a board", |it| it.name.as_str());
         let is_up = node.is_some_and(is_reachable);
         if index > 0 && !is_up {
-            session.warn(&format!("{board_name} is not up, and may have a later state of {name}"));
+            session
+                .warn(&format!("{board_name} is not up, and may have a later snapshot of {name}"));
             is_complete = false;
             continue;
         }
@@ -144,7 +145,7 @@ async fn required_listings(
         let why = match asked.await.ok().flatten() {
             Some(listing) if listing.lacks_disk && index > 0 => {
                 session.warn(&format!(
-                    "{board_name} lacks its disk, which may have a later state of {name}"
+                    "{board_name} lacks its disk, which may have a later snapshot of {name}"
                 ));
                 is_complete = false;
                 continue;
@@ -158,7 +159,7 @@ async fn required_listings(
             None => "it does not answer. Try again".to_owned(),
         };
         let message = format!(
-            "{board_name} has not listed the states of {name}, so nothing was changed: {why}"
+            "{board_name} has not listed the snapshots of {name}, so nothing was changed: {why}"
         );
         return Err(Error::refused(NO_STATE, message));
     }

@@ -24,7 +24,7 @@ use super::hosts::HostError;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StartError {
     #[error(
-        "no board that is up has the key for its secrets: start the board on which it was ordered, or `hedgerow \
+        "no board that is up has the key for its secrets: start the board on which it was deployed, or `hedgerow \
          run` its file again"
     )]
     NoKey,

@@ -44,19 +44,19 @@ pub(crate) enum HostError {
          when it starts, or keep the service to boards that do, by labels"
     )]
     Unknown { name: String },
-    #[error("it cannot be restored from its state: {0}")]
+    #[error("it cannot be restored from its snapshot: {0}")]
     Restore(#[source] Fault),
     #[error(
-        "its state has version {state}, and the program on this board reads only versions up to {program}: update \
-         that program. The state is kept"
+        "its snapshot has version {state}, and the program on this board reads only versions up to {program}: update \
+         that program. The snapshot is kept"
     )]
     NewerState { state: u32, program: u32 },
     #[error(
-        "its checkpoint has version {state}, but its first state has version {program}: call set_version(…) with the \
+        "its checkpoint has version {state}, but its first snapshot has version {program}: call set_version(…) with the \
          same number in every checkpoint"
     )]
     VersionRose { state: u32, program: u32 },
-    #[error("it panicked while it was restored from its state")]
+    #[error("it panicked while it was restored from its snapshot")]
     RestorePanicked,
 }
 

@@ -123,7 +123,9 @@ impl Pause for Live {
 fn not_run(error: HostError) -> NotRun {
     match &error {
         HostError::Restore(why) if matches!(why.downcast_ref(), Some(LogError::Damaged(_))) => {
-            tracing::error!("{why}: the standby takes over. Without one, restore an earlier state");
+            tracing::error!(
+                "{why}: the standby takes over. Without one, restore an earlier snapshot"
+            );
             NotRun::Lost
         }
         _ => error.into(),
@@ -168,7 +170,7 @@ fn finish(live: &Arc<Live>, hosts: &Hosts, queue: &Queue, exit: Exit) -> Exit {
         // This state is used only if no other board took the service over. Otherwise the next start here
         // prepares the folder again.
         if let Ok(Err(why)) = queue.wait(move |_| of.checkpoint()) {
-            tracing::warn!(instance = ?live, why = why.to_string(), "its last state is not kept");
+            tracing::warn!(instance = ?live, why = why.to_string(), "its last snapshot is not kept");
         }
     }
     exit

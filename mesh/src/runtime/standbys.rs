@@ -117,7 +117,7 @@ impl Standbys {
         all.insert(instance.clone(), own);
         lacks.map_or(Ok(()), |amount| {
             Err(format!(
-                "its files do not fit beside its copy: a takeover needs {amount} of free disk space"
+                "its files do not fit beside its copy: a failover needs {amount} of free disk space"
             ))
         })
     }

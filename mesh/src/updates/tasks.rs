@@ -50,7 +50,7 @@ pub(super) enum StepError {
     #[error("{what}: stopped after {after:.1?}")]
     Interrupted { what: &'static str, after: Duration },
     #[cfg(feature = "orders")]
-    #[error("the service does not run as ordered: {why}")]
+    #[error("the service does not run as deployed: {why}")]
     NotRunning { why: String },
     #[cfg(not(feature = "orders"))]
     #[error("this program is built without the feature `orders`, and reads no service files")]

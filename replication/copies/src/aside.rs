@@ -357,7 +357,7 @@ impl Entry {
     /// Deletes the data, and then its note. It fails while the data is in use, or its disk is missing.
     pub fn remove(&self) -> io::Result<()> {
         if self.is_in_use() {
-            return Err(io::Error::new(ErrorKind::ResourceBusy, "a service has its state there"));
+            return Err(io::Error::new(ErrorKind::ResourceBusy, "a service has its data there"));
         }
         let holder = self.holder()?;
         if let Some(disk) = self.note.disk

@@ -27,8 +27,8 @@ const NOTE: &str = ".scrub";
 const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
 const UNREPAIRED_MAX: usize = 1024;
-const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
-const DAMAGED_LOG: &str = "the write log on this board had a damaged record at the takeover, so the service may have lost its last synced writes";
+const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the failover";
+const DAMAGED_LOG: &str = "the write log on this board had a damaged record at the failover, so the service may have lost its last synced writes";
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -195,7 +195,7 @@ impl Note {
         let Scrubbed { damaged, repaired, lost_states, .. } = self.found;
         let found = (damaged > 0).then(|| {
             format!(
-                "damage was found in its data on this board (pieces: {damaged}, repaired: {repaired}, states \
+                "damage was found in its data on this board (pieces: {damaged}, repaired: {repaired}, snapshots \
                  lost: {lost_states})"
             )
         });

@@ -48,7 +48,7 @@ const CHUNK_ROW_BYTES: u64 = 40;
 const RESERVE_PART: u64 = 10;
 /// Because of the first words, `Drill::has_failed` does not count this.
 const GAVE_WAY: &str =
-    "a drill needs more free disk: the standby has dropped the tested state for a newer one";
+    "a drill needs more free disk: the standby has dropped the tested snapshot for a newer one";
 
 /// Where a drill finds the states of its instance.
 pub struct Origin<'a> {
@@ -93,7 +93,7 @@ impl Origin<'_> {
         };
         let volume =
             open_offline(self.store, self.service)?.filter(|it| it.kept().contains_key(&id));
-        Ok(Some((id, pin, volume.ok_or("its newest state is lost")?)))
+        Ok(Some((id, pin, volume.ok_or("its newest snapshot is lost")?)))
     }
 
     /// Writes the newest state and the log after it to `to`, and checks each chunk. False: there is no state. `scratch`

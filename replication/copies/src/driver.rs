@@ -239,11 +239,11 @@ impl Copies {
 
         let is_queued = queue.put(move |worker| {
             if let Err(error) = worker.keep(&states) {
-                tracing::warn!(instance = %of, %error, "old states stay for now");
+                tracing::warn!(instance = %of, %error, "old snapshots stay for now");
             }
         });
         if !is_queued {
-            tracing::warn!(%instance, "the disk does not keep up: old states stay for now");
+            tracing::warn!(%instance, "the disk does not keep up: old snapshots stay for now");
         }
     }
 

@@ -75,7 +75,7 @@ pub enum FolderError {
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The folder is not there for a start that is still to come.
-    #[error("its state cannot be restored to its folder: {0}")]
+    #[error("its data cannot be restored to its folder: {0}")]
     Unreachable(String),
     /// The folder is a link to this path, whose parent is missing.
     #[error("its state folder is a link to {}, and its disk is missing", .0.display())]
@@ -96,7 +96,7 @@ pub enum FolderError {
     Restore(#[from] RestoreError),
     /// The logged changes after the state could not be applied.
     #[error(
-        "its write log cannot be replayed: {0}; `hedgerow restore` starts it from a state without the newest writes"
+        "its write log cannot be replayed: {0}; `hedgerow restore` starts it from a snapshot without the newest writes"
     )]
     Replay(#[source] LogError),
 }
@@ -197,13 +197,13 @@ pub enum CaptureFailure {
     #[error(transparent)]
     Capture(#[from] CaptureError),
     /// The folder cannot be represented as a state.
-    #[error("the folder does not fit a state: {0}")]
+    #[error("the folder does not fit a snapshot: {0}")]
     Manifest(#[from] ManifestError),
     /// The folder cannot be represented as a state in place.
-    #[error("the folder does not fit a state: {0}")]
+    #[error("the folder does not fit a snapshot: {0}")]
     BeyondLimit(String),
     /// The volume has no space for its index.
-    #[error("disk full while writing the index of its states: free some space")]
+    #[error("disk full while writing the index of its snapshots: free some space")]
     DiskFull,
     /// The state could not be made durable.
     #[error(transparent)]

@@ -428,7 +428,7 @@ pub(crate) enum FetchError {
     #[error("refused: {0}")]
     Refused(String),
     /// The other board sent another state.
-    #[error("it sent the state {0:?} instead")]
+    #[error("it sent the snapshot {0:?} instead")]
     OtherState(CheckpointId),
     /// The received data is wrong, or could not be made durable.
     #[error(transparent)]

@@ -192,7 +192,7 @@ pub(crate) fn hide_store_again(site: &Site) -> io::Result<()> {
         let why = site.why_states(states.into_iter().flatten(), "from before an older release ran");
         if let Err(error) = site.take_store(&hidden, why) {
             // A takeover needs the newer states, also on a full disk.
-            tracing::warn!(instance = %site.instance, %error, "its older states cannot be set aside yet");
+            tracing::warn!(instance = %site.instance, %error, "its older snapshots cannot be set aside yet");
             return Ok(());
         }
     }

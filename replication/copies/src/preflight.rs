@@ -211,7 +211,7 @@ pub(crate) fn check_folders(
     let sizes: Vec<_> = all.iter().map(|(_, root)| Size::of(root)).collect();
     let mut needed = beside + sizes.iter().map(|it| it.bytes).sum::<u64>();
     let limit = MANIFEST_BYTES_MAX as u64;
-    let too_large = || "it exceeds the limits of a state".to_owned();
+    let too_large = || "it exceeds the limits of a snapshot".to_owned();
     for ((store, root), size) in all.iter().zip(sizes) {
         if size.manifest_bytes > 2 * limit {
             return Err(too_large());

@@ -63,9 +63,9 @@ const PIECE_BYTES_MAX: u64 = 256 << 10;
 pub enum Refusal {
     #[error("this board speaks version {VERSION} of the bulk protocol")]
     Version,
-    #[error("this board gives no states of that instance to you now")]
+    #[error("this board gives no snapshots of that instance to you now")]
     NotAllowed,
-    #[error("there are no states of that instance here")]
+    #[error("there are no snapshots of that instance here")]
     NoStates,
     #[error(transparent)]
     Closed(#[from] AcquireError),
@@ -327,7 +327,7 @@ impl Sending<'_> {
         let (bytes, window, us) = (pace.sent(), pace.window(), (clock::now_ns() - began) / 1000);
         tracing::debug!(
             instance = %self.want.instance, seq = self.want.id.seq, to = %self.peer.short(),
-            bytes, window, us, "sent a state"
+            bytes, window, us, "sent a snapshot"
         );
         Ok(())
     }

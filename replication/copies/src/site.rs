@@ -142,7 +142,7 @@ impl Site {
     ) -> Why {
         let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
         let about = format!(
-            "the states {} {whose}: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
+            "the snapshots {} {whose}: `hedgerow --home DIR export {} FILE.tar --at SNAPSHOT` reads them. DIR is this path without `/{COPIES}`",
             states.join(", "),
             self.instance
         );

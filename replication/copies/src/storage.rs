@@ -184,7 +184,7 @@ impl Storage {
     pub fn check_newest(&mut self) {
         let newest = self.stored_states().map(|mut all| all.pop());
         if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.discard_damaged(id))) {
-            tracing::error!(instance = %self.site.instance, %error, "its newest state cannot be checked");
+            tracing::error!(instance = %self.site.instance, %error, "its newest snapshot cannot be checked");
         }
     }
 
@@ -206,7 +206,7 @@ impl Storage {
 
         // A late caller may ask for a state that was removed long ago.
         if was_there {
-            tracing::error!(instance = %self.site.instance, ?lost, "states here cannot be read: check the disk");
+            tracing::error!(instance = %self.site.instance, ?lost, "snapshots here cannot be read: check the disk");
         }
         self.catalog.report_lost(lost);
         Ok(())

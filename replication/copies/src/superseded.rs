@@ -81,7 +81,7 @@ impl Superseded {
             Self::Unpassed => {
                 Why::new("trial", "the files of a version that has not passed its trial")
             }
-            Self::Restored => Why::new("restored", "the files that an older state has replaced"),
+            Self::Restored => Why::new("restored", "the files that an older snapshot has replaced"),
             Self::Older => Why::new("older", "the files of a board that came back with old data"),
             Self::Newer => Why::new("newer", "files with confirmed writes that the service lacks"),
             Self::Edited => Why::new("unsent", "they were edited while the service was stopped"),

@@ -43,7 +43,7 @@ pub(crate) fn is_unpassed(service: &Path, epoch: Epoch) -> bool {
 pub fn accept(site: &Site, epoch: Epoch) {
     if is_unpassed(&site.service, epoch) {
         if let Err(error) = tell_guard(site, false) {
-            tracing::error!(instance = %site.instance, %error, "its older states keep their space until its next start");
+            tracing::error!(instance = %site.instance, %error, "its older snapshots keep their space until its next start");
         }
         Superseded::Unpassed.withdraw(&site.service);
     }

@@ -44,14 +44,14 @@ const RESERVE_BYTES: u64 = 128 << 20;
 /// Why an uploaded state is not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    #[error("the name of the state does not fit its content")]
+    #[error("the name of the snapshot does not fit its content")]
     Misnamed,
     #[error(
         "the data needs {needed_mb} MB of free disk space, and the disk has {free_mb} MB: free more space"
     )]
     NoSpace { needed_mb: u64, free_mb: u64 },
     #[error(
-        "{0}. It cannot be moved instead while its files have other hard links, as in its older states. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
+        "{0}. It cannot be moved instead while its files have other hard links, as in its older snapshots. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
     )]
     Shared(Box<Self>),
     #[error(

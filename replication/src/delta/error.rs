@@ -17,7 +17,9 @@ pub enum DeltaError {
     #[error("the head of the delta {0}")]
     Head(#[from] WireError),
     /// The old state is not here.
-    #[error("the delta starts from state {from:.12}, which is not here: ask for the whole state")]
+    #[error(
+        "the delta starts from snapshot {from:.12}, which is not here: ask for the whole snapshot"
+    )]
     AncestorMissing {
         /// The old state.
         from: ManifestHash,
@@ -47,7 +49,7 @@ pub enum DeltaError {
         chunks: u32,
     },
     /// The result does not match the hash in the head.
-    #[error("the delta does not give state {expected:.12}: ask for the whole state")]
+    #[error("the delta does not give snapshot {expected:.12}: ask for the whole snapshot")]
     WrongResult {
         /// The hash in the head.
         expected: ManifestHash,

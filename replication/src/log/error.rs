@@ -59,7 +59,7 @@ pub enum LogError {
         end: Position,
     },
     /// The inbox has reached [`INBOX_BYTES_MAX`].
-    #[error("the write log has reached {} MiB: a newer state must arrive first", INBOX_BYTES_MAX >> 20)]
+    #[error("the write log has reached {} MiB: a newer snapshot must arrive first", INBOX_BYTES_MAX >> 20)]
     Full,
     /// An earlier write or sync has failed, so nothing is known to be durable.
     #[error("the write log has had a fault of its disk: open it again")]

@@ -169,7 +169,7 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
     match record {
         _ if (record == Record::Begin) != is_first => damaged("is out of place"),
         // This check rules out a cycle of segments.
-        Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
+        Record::Next(id) if id <= at.state => damaged("leads back to an earlier snapshot"),
         Record::Change(change) => change.defect().map_or(Ok(record), damaged),
         Record::Begin | Record::Time(_) | Record::Next(_) => Ok(record),
     }

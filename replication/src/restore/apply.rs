@@ -217,5 +217,5 @@ fn keeps_modes(entry_ref: &EntryRef<'_>) -> bool {
 
 /// A mode that no mount option gives to all files.
 const UNUSUAL_MODE: u32 = 0o710;
-const NO_LINKS: &str = "this disk has no symbolic links, and the state has some: keep the data folder on a Linux \
+const NO_LINKS: &str = "this disk has no symbolic links, and the snapshot has some: keep the data folder on a Linux \
                         file system, such as ext4";

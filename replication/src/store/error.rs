@@ -55,7 +55,7 @@ pub enum StoreError {
         name: String,
     },
     /// No complete state of that name.
-    #[error("no complete state {ckpt} of {instance} here: fetch it, or choose another")]
+    #[error("no complete snapshot {ckpt} of {instance} here: fetch it, or choose another")]
     UnknownState {
         /// Instance.
         instance: String,
@@ -79,7 +79,7 @@ pub enum StoreError {
     },
     /// The manifest lists chunks that the store lacks.
     #[error(
-        "state {ckpt} lacks {missing} chunks, the first is {first:.12}: send it without ancestor"
+        "snapshot {ckpt} lacks {missing} chunks, the first is {first:.12}: send it without ancestor"
     )]
     Incomplete {
         /// Checkpoint.
@@ -90,7 +90,7 @@ pub enum StoreError {
         missing: u64,
     },
     /// A chunk is not here.
-    #[error("chunk {id:.12} is not here: fetch it from a peer that holds the state")]
+    #[error("chunk {id:.12} is not here: fetch it from a peer that holds the snapshot")]
     ChunkMissing {
         /// The missing chunk.
         id: ChunkId,
@@ -104,7 +104,7 @@ pub enum StoreError {
         place: String,
     },
     /// A stored manifest does not match its hash.
-    #[error("the manifest in {place} is rotten ({source}): fetch the state from a peer")]
+    #[error("the manifest in {place} is rotten ({source}): fetch the snapshot from a peer")]
     ManifestRotten {
         /// File, relative to the store.
         place: String,
@@ -112,7 +112,9 @@ pub enum StoreError {
         source: ManifestError,
     },
     /// A pack's own index is not readable.
-    #[error("{place} {why}: its chunks are lost here, fetch the states that need them from a peer")]
+    #[error(
+        "{place} {why}: its chunks are lost here, fetch the snapshots that need them from a peer"
+    )]
     PackDamaged {
         /// File, relative to the store.
         place: String,

@@ -50,7 +50,8 @@ impl Volume {
     fn fold_as(&mut self, target: &Root, label: &[u8], keep: Option<CkptId>) -> Result<()> {
         self.check_head()?;
         if target.is_empty() || label.len() > LABEL_BYTES_MAX {
-            let why = format!("a fold needs a state, and a label of up to {LABEL_BYTES_MAX} bytes");
+            let why =
+                format!("a fold needs a snapshot, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
 

@@ -15,7 +15,7 @@ use crate::{Error, Result};
 pub(crate) fn check_chunk_size(manifest: &SealedManifest) -> Result<()> {
     if manifest.chunk_bytes != CHUNK_BYTES {
         return Err(Error::invalid(format!(
-            "the state has chunks of {} bytes, not {CHUNK}; restore it, and scan the folder",
+            "the snapshot has chunks of {} bytes, not {CHUNK}; restore it, and scan the folder",
             manifest.chunk_bytes
         )));
     }

@@ -154,7 +154,7 @@ impl Part {
                     && ends.is_some_and(|(last, first)| first.follows(last))
             }
         };
-        let wrong = || Error::invalid("a part of the state is missing or out of order");
+        let wrong = || Error::invalid("a part of the snapshot is missing or out of order");
         follows.then_some(()).ok_or_else(wrong)
     }
 
@@ -190,7 +190,7 @@ fn body(entry: &Entry) -> Option<&FileBody> {
 }
 
 fn malformed() -> Error {
-    Error::invalid("a part of the state is malformed")
+    Error::invalid("a part of the snapshot is malformed")
 }
 
 /// The longest encoded part. Only a whole manifest comes near it.

@@ -201,7 +201,7 @@ impl Volume {
 
     pub(crate) fn check_head(&self) -> Result<()> {
         match self.head().is_empty() {
-            true => Err(Error::invalid("the volume has no state yet: scan its folder first")),
+            true => Err(Error::invalid("the volume has no snapshot yet: scan its folder first")),
             false => self.check_open(),
         }
     }

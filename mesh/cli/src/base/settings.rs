@@ -66,7 +66,7 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # This board has a metered connection: the mesh prefers other boards for all work.
 #metered = false
 
-# The bandwidth limit per second for states and images through relays. "0 B": no limit.
+# The bandwidth limit per second for snapshots and images through relays. "0 B": no limit.
 #relay_limit = "0 B"
 
 # What operators may do here through the mesh: "all" (also `hedgerow exec`),

@@ -82,8 +82,8 @@ fn describe(summary: &Summary) -> String {
     let makeup = &summary.makeup;
     let lines = [
         ("result", if summary.folder { "a folder" } else { "a file" }.to_owned()),
-        ("old state", summary.from.clone().unwrap_or_else(|| "none".to_owned())),
-        ("new state", summary.to.clone()),
+        ("old snapshot", summary.from.clone().unwrap_or_else(|| "none".to_owned())),
+        ("new snapshot", summary.to.clone()),
         ("delta", format!("{} bytes, all checksums are right", summary.delta_bytes)),
         ("frames", summary.frames.to_string()),
         ("chunks", format!("{} kept, {} new", makeup.kept_chunks, makeup.new_chunks)),

@@ -13,7 +13,7 @@ use crate::base::output::Done;
 use crate::base::{folder, text};
 
 const NOT_YET: &str =
-    "Do not start release 0.4.0 yet: it would delete older states and checkpoints";
+    "Do not start release 0.4.0 yet: it would delete older snapshots and checkpoints";
 
 /// Decompresses all stores of this board.
 ///

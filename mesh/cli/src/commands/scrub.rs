@@ -64,7 +64,7 @@ pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome
     let mut results = report.copies.iter().filter_map(|it| it.result);
     if results.any(|it| it.repaired < it.damaged || it.damaged > 0 && it.lost_states > 0) {
         let message = format!(
-            "some damage is not repaired, or has cost states: check the disk of that board. `{}` lists the states that are left",
+            "some damage is not repaired, or has cost snapshots: check the disk of that board. `{}` lists the snapshots that are left",
             context.command("states SERVICE")
         );
         return Err(Failure::new(Exit::Failed, "data-damaged", message));
@@ -102,14 +102,16 @@ fn describe(found: &Scrubbed) -> String {
     let damage = match damaged {
         0 if lost_states > 0 => {
             format!(
-                "States lost through a full disk, or through edits by another program: {lost_states}"
+                "Snapshots lost through a full disk, or through edits by another program: {lost_states}"
             )
         }
         0 if found.has_differing_file => {
             "A file was edited or is damaged: `status` names it".to_owned()
         }
         0 => "No damage".to_owned(),
-        _ => format!("Damaged pieces: {damaged}, repaired: {repaired}, states lost: {lost_states}"),
+        _ => format!(
+            "Damaged pieces: {damaged}, repaired: {repaired}, snapshots lost: {lost_states}"
+        ),
     };
-    format!("checked {} of stored states. {damage}", HumanBytes(found.stored_bytes))
+    format!("checked {} of stored snapshots. {damage}", HumanBytes(found.stored_bytes))
 }

@@ -20,7 +20,7 @@ use crate::operations::states::{At, ask, at};
 
 /// Each upload ends a period of the history. JSON has all of them.
 const PERIODS_SHOWN: usize = 6;
-const GIVEN_STATES: &str = "A state 0.NUMBER comes from an import, a backup, a restore or an update. It is \
+const GIVEN_STATES: &str = "A snapshot 0.NUMBER comes from an import, a backup, a restore or an update. It is \
                             listed last, whatever its time.";
 
 /// Lists the states of a service that can be restored, with their times and boards.
@@ -39,7 +39,7 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
             kept => format!("{}\n{}", to_text(&others), before_updates(kept)),
         };
         for (heading, states) in [
-            ("BEFORE A TAKEOVER", &listed.before_takeovers),
+            ("BEFORE A FAILOVER", &listed.before_takeovers),
             ("BEFORE A RESTORE", &listed.before_restores),
         ] {
             if !states.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
         }
         match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
             Some(space) => format!(
-                "{}\n\nOn active or standby, states and history take up to {space} besides the present files.\n",
+                "{}\n\nOn active or standby, snapshots and history take up to {space} besides the present files.\n",
                 tables.trim_end()
             ),
             None => tables,
@@ -108,14 +108,14 @@ fn to_text(listed: &StatesView) -> String {
             None => drop(rows.insert(index, (state, vec![board + kept]))),
         }
     }
-    let mut table = Table::new(&["STATE", "TIME", "BOARDS"]);
+    let mut table = Table::new(&["SNAPSHOT", "TIME", "BOARDS"]);
     for (state, boards) in rows.values() {
         let time = state.at.map_or_else(|| "unknown".to_owned(), at::local);
         table.row(vec![state.state.clone(), time, boards.join("; ")]);
     }
     let mut text = match rows.is_empty() {
         true => {
-            format!("No board has a state of {} yet. `checkpoint` makes one.\n", listed.service)
+            format!("No board has a snapshot of {} yet. `checkpoint` makes one.\n", listed.service)
         }
         false => table.render(),
     };
@@ -126,7 +126,7 @@ fn to_text(listed: &StatesView) -> String {
     }
     if !listed.silent.is_empty() {
         let silent = listed.silent.join(", ");
-        text += &wrap(&format!("No answer from {silent}: there may be more states."), 2);
+        text += &wrap(&format!("No answer from {silent}: there may be more snapshots."), 2);
     }
     text
 }
@@ -176,12 +176,12 @@ pub(crate) async fn export(
     if !is_stdout(&done.file) {
         context.show(&done, |done| {
             let comma = if at.is_some() { "," } else { "" };
-            text::wrap(&format!("State {which}{comma} is in {}.", done.file.display()), 2)
+            text::wrap(&format!("Snapshot {which}{comma} is in {}.", done.file.display()), 2)
         })?;
     }
     let Some(why) = done.doubt else { return Ok(()) };
     let message =
-        format!("the archive has the state {which}, which may lack the newest writes: {why}");
+        format!("the archive has the snapshot {which}, which may lack the newest writes: {why}");
     if is_incomplete {
         return Err(Failure::new(Exit::Incomplete, "incomplete", message));
     }
@@ -230,7 +230,7 @@ mod tests {
         listed.states.push(state("0.8815263748190237461", "pi-1", "active", None, false));
         let text = to_text(&listed);
         assert!(
-            text.contains("\nA state 0.NUMBER comes") && text.contains("\nNo answer"),
+            text.contains("\nA snapshot 0.NUMBER comes") && text.contains("\nNo answer"),
             "{text}"
         );
     }

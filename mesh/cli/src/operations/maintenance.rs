@@ -95,7 +95,7 @@ fn without_standby(context: &Context, status: &Status, board: &NodeView) -> Opti
                  Or end the scheduled backups with `{hedgerow}rm {name} --force`"
             ),
             false => format!(
-                "\n  {name}: if `{hedgerow}states {name}` lists a state on another board, run \
+                "\n  {name}: if `{hedgerow}states {name}` lists a snapshot on another board, run \
                  `{hedgerow}recover {name} --from BOARD --force`. If not, run `{hedgerow}rm {name} --force`, \
                  and then restore a backup or run the file again"
             ),
@@ -127,8 +127,10 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<O
     let sentence = format!(
         "The board that runs {} was asked to make a checkpoint{}.",
         done.object,
-        context
-            .hint("; `{}` lists the states that boards keep", &format!("states {}", done.object))
+        context.hint(
+            "; `{}` lists the snapshots that boards keep",
+            &format!("states {}", done.object)
+        )
     );
     Ok(OrderResult { value: done, sentence })
 }

@@ -26,7 +26,7 @@ pub(crate) struct PruneArgs {
     /// Only data that was set aside longer ago, such as 24h or 30d, and no images.
     #[arg(long, value_name = "TIME")]
     pub(crate) older_than: Option<Lifetime>,
-    /// Only entries with stored states, and no plain files or images.
+    /// Only entries with stored snapshots, and no plain files or images.
     #[arg(long)]
     pub(crate) states: bool,
     /// Only on this board [default: all boards, or this one if it has no operator's key].

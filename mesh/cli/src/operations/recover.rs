@@ -95,7 +95,7 @@ async fn named_source(context: &Context, service: &ShortName, board: &str) -> Ou
 
 fn no_source(context: &Context, service: &ShortName) -> Failure {
     let message = format!(
-        "name the board that is to run {service} with --from; `{}` on each board lists the states that it has",
+        "name the board that is to run {service} with --from; `{}` on each board lists the snapshots that it has",
         context.command(&format!("why {service}"))
     );
     Failure::new(Exit::Usage, "no-source", message)
@@ -154,7 +154,7 @@ async fn age_of_copy(context: &Context, source: &Source) -> Option<String> {
             when(logged.max(stored))
         ),
         None => format!(
-            "The newest state of {instance} on {board} is of {}. It may lack all later writes. With the write log, \
+            "The newest snapshot of {instance} on {board} is of {}. It may lack all later writes. With the write log, \
              the service keeps those that this board has.",
             when(stored)
         ),

@@ -122,7 +122,7 @@ fn of_instance(all: &mut Families, view: &InstanceView) {
     all.flag("instance_standby_ready", "Whether a standby could take over.", &labels, view.ready);
     all.value(
         "instance_epoch",
-        "It rises with each move and takeover.",
+        "It rises with each move and failover.",
         &labels,
         view.epoch as f64,
     );

@@ -111,7 +111,7 @@ pub(super) fn routes() -> ApiRouter<Context> {
     .api_route("/v1/details", get_with(details, |it| it.summary("Containers and uptimes")))
     .api_route("/v1/why/{object}", get_with(why, |it| it.summary("All about a board or service")))
     .api_route("/v1/resolve/{service}", get_with(resolve, |it| it.summary("Where a service is")))
-    .api_route("/v1/states/{service}", get_with(states, |it| it.summary("Its older states")))
+    .api_route("/v1/states/{service}", get_with(states, |it| it.summary("Its older snapshots")))
     .api_route("/v1/telemetry/history", get_with(history, |it| it.summary("Past figures")))
     .api_route("/v1/events", get_with(events, |it| it.summary("Past events, oldest first")))
     .api_route("/healthz", get_with(health, |it| it.summary("Whether the board answers")))

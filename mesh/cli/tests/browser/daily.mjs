@@ -206,7 +206,7 @@ async function restore(page, address) {
   const backups = page.getByRole("table", { name: "Backups" });
   await go(page, "Backups", "Service");
   await backups.waitFor();
-  assert.doesNotMatch(await page.getByRole("main").innerText(), /epoch|state \d/i);
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /epoch|snapshot \d/i);
   await examine(page, "backups");
   await link(backups, "Files").click();
   await page

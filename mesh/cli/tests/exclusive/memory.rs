@@ -162,7 +162,7 @@ fn a_failed_restore_falls_back_to_the_previous_checkpoint() {
     home.replicate("before", "true");
 
     let standby = home.kill_after_bad_checkpoint();
-    home.until_why(standby, "so it continues from the state before");
+    home.until_why(standby, "so it continues from the snapshot before");
     home.assert_word(standby, "before");
     assert_eq!(home.page(standby, "file"), "", "memory and files are of one moment");
 }

@@ -23,7 +23,9 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     assert!(!listed.contains("ready"), "{listed}");
     let ps = guest.ps();
     assert_eq!(ps[0]["instance"], "a");
-    assert!(ps[0]["why"].as_str().unwrap().contains("its newest state on this board is from 20"));
+    assert!(
+        ps[0]["why"].as_str().unwrap().contains("its newest snapshot on this board is from 20")
+    );
     let waits = guest.status().unwrap()["waits_for"].to_string();
     assert!(waits.contains("founder, the only voter"), "{waits}");
     for args in [&["ps"][..], &["status"], &["why", "a"]] {

@@ -77,7 +77,9 @@ fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
 
     board.json(&["stop", "web"]);
     until("the order is on the disk", || {
-        fs::read_to_string(board.home.join(".hedgerow-events")).unwrap().contains("web was ordered")
+        fs::read_to_string(board.home.join(".hedgerow-events"))
+            .unwrap()
+            .contains("web was deployed")
     });
     for key in ["root.key", "operator.key"] {
         fs::remove_file(board.home.join(key)).unwrap();
@@ -91,7 +93,7 @@ fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
     is_clean(&parts);
     assert!(parts["README.txt"].contains("MISSING status.json: no hedgerow runs"), "{parts:?}");
     assert!(
-        parts["events.json"].contains("web was ordered") && parts["hedgerow.toml"].contains("wan")
+        parts["events.json"].contains("web was deployed") && parts["hedgerow.toml"].contains("wan")
     );
     assert!(!parts.contains_key("services/web/log.txt"));
 }

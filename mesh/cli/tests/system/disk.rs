@@ -161,10 +161,10 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     fs::write(&store, "no folder").unwrap();
     let warnings = |board: &Board| {
         let why = board.ps()[0]["why"].as_str().unwrap().to_owned();
-        why.matches("cannot copy its state").count()
+        why.matches("cannot copy its data").count()
     };
     until("both tell it, once", || warnings(&founder) == 1 && warnings(&guest) == 1);
-    assert!(founder.text(&["status"]).prose().contains("cannot copy its state"));
+    assert!(founder.text(&["status"]).prose().contains("cannot copy its data"));
     assert!([&founder, &guest].iter().all(|board| board.ps()[0]["ready"] == false));
     let refused = founder.try_json(&["failover", "a"]).failure(1, "not-carried-out");
     assert!(refused.contains("its state cannot be copied"), "{refused}");

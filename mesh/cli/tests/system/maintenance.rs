@@ -80,7 +80,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     let counted = lines(active).len();
     let nowhere =
         boards[0].try_json(&["restore", "counts", "--at", "1.1"]).failure(4, "no-such-state");
-    assert!(nowhere.contains("has no state 1.1 of `counts`"), "{nowhere}");
+    assert!(nowhere.contains("has no snapshot 1.1 of `counts`"), "{nowhere}");
     boards[0].json(&["restore", "counts", "--at", &first]);
     let active = wait_until_protected(&boards, before);
     until("it was started again", || lines(active).iter().filter(|line| **line == 1).count() == 2);

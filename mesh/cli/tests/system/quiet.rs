@@ -53,7 +53,10 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     founder.crash();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
-    assert_contains(&events, &["web was ordered", "exit code 3", "web was stopped", "guest is up"]);
+    assert_contains(
+        &events,
+        &["web was deployed", "exit code 3", "web was stopped", "guest is up"],
+    );
     assert_eq!(events.matches("(founder) started").count(), 2, "{events}");
     assert!(!events.contains("of the table"), "{events}");
     until("all events are there", || {
@@ -78,14 +81,17 @@ fn a_service_sees_neither_the_history_nor_its_file() {
         "run",
         &file(&board, &format!("name = 'spy'\ncommand = ['sh', '-c', '{script}']")),
     ]);
-    until("the operator sees the order", || board.events().contains("spy was ordered"));
+    until("the operator sees the order", || board.events().contains("spy was deployed"));
     let message = dir.path().join("told");
     for _ in 0..2 {
         let _ = fs::remove_file(&message);
         until("the service has asked", || message.exists());
     }
     let message = fs::read_to_string(message).unwrap();
-    assert!(message.contains("spy runs here") && !message.contains("spy was ordered"), "{message}");
+    assert!(
+        message.contains("spy runs here") && !message.contains("spy was deployed"),
+        "{message}"
+    );
     if board.status().unwrap()["exposed"].is_null() {
         assert_eq!(fs::read_to_string(dir.path().join("file")).unwrap(), "");
     }

@@ -8,12 +8,12 @@ use super::io::CommitOutcome;
 pub enum CommitError {
     /// No other board holds the state, and the time for the commit is over.
     #[error(
-        "no other board holds this state yet: if this board dies now, it is lost; add a board, or try again once the service has a standby"
+        "no other board holds this data yet: if this board dies now, it is lost; add a board, or try again once the service has a standby"
     )]
     Unprotected,
     /// The state may have been kept or not: the epoch ended, or the standby did not answer in time.
     #[error(
-        "it is unknown whether this state was kept; the next run of the service may or may not start from it"
+        "it is unknown whether this data was kept; the next run of the service may or may not start from it"
     )]
     Unknown,
     /// This board may not run the service any more.

@@ -23,7 +23,7 @@ impl Node {
         self.best_table().rows.iter().find(waits).filter(|_| self.failover.lacks_carrier())?;
 
         let text =
-            "it has lost its network link, which delays a takeover here by up to two minutes";
+            "it has lost its network link, which delays a failover here by up to two minutes";
         Some(BoardFinding::notice("no-link", me, text.to_owned()))
     }
 }

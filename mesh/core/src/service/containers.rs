@@ -334,7 +334,7 @@ pub enum ContainersError {
     #[error("a service with containers has 1 to {CONTAINERS_MAX} of them, not {0}")]
     Count(usize),
     /// The description is too long for an order.
-    #[error("the containers need {0} bytes in the order; {CONTAINERS_BYTES_MAX} at most")]
+    #[error("the containers need {0} bytes in the deployment; {CONTAINERS_BYTES_MAX} at most")]
     TooLong(usize),
     /// A name is empty, a duplicate, or not a valid host name.
     #[error(

@@ -275,10 +275,12 @@ pub enum SpecError {
     )]
     KeepRunningCommit,
     /// More older states than a board keeps.
-    #[error("`keep_states` asks for {0} states: hourly and daily ones are {HISTORY_MAX} at most")]
+    #[error(
+        "`keep_states` asks for {0} snapshots: hourly and daily ones are {HISTORY_MAX} at most"
+    )]
     History(usize),
     /// Older states of a service without state.
-    #[error("`keep_states` needs `state`: name the folder whose older states are kept")]
+    #[error("`keep_states` needs `state`: name the folder whose older snapshots are kept")]
     HistoryOfNothing,
     /// A service without state names an engine.
     #[error("`engine` needs `state`: name the folder that is copied")]

@@ -68,7 +68,7 @@ impl Explain for CommandError {
             Self::StillNeeded(board, name) => write!(
                 f,
                 "`{name}` depends on {board}. Wait for its standby to take over (start it if it is stopped), or use an \
-                 older state: `{hedgerow} recover {name} --from BOARD --force`. To remove it: `{hedgerow} rm {name} --force`"
+                 older snapshot: `{hedgerow} recover {name} --from BOARD --force`. To remove it: `{hedgerow} rm {name} --force`"
             ),
             Self::TooManyDrained => {
                 write!(f, "too many boards are drained; run {undrain} for some of them first",)
@@ -97,7 +97,7 @@ impl Explain for CommandError {
             ),
             Self::NotMoved(name) => write!(
                 f,
-                "`{name}` has not moved, because its standby did not get its last state. It starts \
+                "`{name}` has not moved, because its standby did not get its last snapshot. It starts \
                  again on its board with all its data; {why_of}{name}` there says more",
             ),
             Self::NotPrepared { service, board, why } => write!(
@@ -191,13 +191,13 @@ impl Explain for CommandError {
             ),
             Self::NoState(board, state, name) => {
                 let state = state.map_or_else(
-                    || "state".to_owned(),
-                    |id| format!("state {}.{}", id.epoch.0, id.seq),
+                    || "snapshot".to_owned(),
+                    |id| format!("snapshot {}.{}", id.epoch.0, id.seq),
                 );
                 write!(
                     f,
                     "{board} has no {state} of `{name}`; `{hedgerow} states {name}` lists the \
-                     states that boards have"
+                     snapshots that boards have"
                 )
             }
             Self::BeingRemoved(name) => write!(
@@ -217,7 +217,7 @@ impl Explain for CommandError {
             Self::NotNeeded(name, active) => write!(
                 f,
                 "`{name}` runs on {active}, so there is nothing to recover. `{hedgerow} restore` \
-                 starts it from an older state, and {failover} moves it to another board"
+                 starts it from an older snapshot, and {failover} moves it to another board"
             ),
             Self::NotReady(name) => {
                 write!(f, "no standby of `{name}` is ready to take over; wait until {ps} shows one")
@@ -249,7 +249,7 @@ impl Explain for StayReason {
             Self::Service(name) => write!(
                 f,
                 "`{name}` needs this board: no other board is ready to take over; {why_of}{name}` says why. \
-                 `{hedgerow} leave --force` leaves anyway, and the mesh loses the state that only this board has"
+                 `{hedgerow} leave --force` leaves anyway, and the mesh loses the data that only this board has"
             ),
             Self::Slow => write!(
                 f,

@@ -118,15 +118,15 @@ impl Names<'_> {
             Event::Ended { instance, why, .. } if why == PAUSED => format!("{instance}: {why}"),
             Event::Ended { instance, why, .. } => format!("{instance} ended here: {why}"),
             Event::Copied { instance, epoch, seq, by } => {
-                format!("{} holds state {epoch}.{seq} of {instance}", self.of(by))
+                format!("{} holds snapshot {epoch}.{seq} of {instance}", self.of(by))
             }
             Event::Fetched { instance, epoch, seq, cost } => format!(
-                "state {epoch}.{seq} of {instance} was fetched: {} bytes for a state of {}",
+                "snapshot {epoch}.{seq} of {instance} was fetched: {} bytes for a snapshot of {}",
                 cost.wire_bytes, cost.state_bytes
             ),
             Event::CopyFailed { instance, why } => format!("{instance} was not copied: {why}"),
             Event::Orphaned { instance } => format!(
-                "the recovered mesh does not know {instance}. Its newest state is kept here: run its \
+                "the recovered mesh does not know {instance}. Its newest snapshot is kept here: run its \
                  service file again, then `hedgerow recover {instance} --from BOARD --force` with \
                  the name of this board"
             ),

@@ -20,7 +20,7 @@ impl Explain for Finding {
             Self::Scaling(scaling) => write!(f, "{scaling}"),
             Self::Job(job) => write!(f, "{job}"),
             Self::Operator(key, ticket) => {
-                write!(f, "ordered by the operator {key}, who has the ticket {ticket}")
+                write!(f, "deployed by the operator {key}, who has the ticket {ticket}")
             }
             Self::Standby(standby, finding) => write!(f, "{standby} {finding}"),
             Self::BoardUse(used) => write!(f, "{used}"),
@@ -55,7 +55,7 @@ impl Explain for Finding {
                     let note = if *pinned { " (kept)" } else { "" };
                     format!("{}.{}{note}", id.epoch.0, id.seq)
                 });
-                write!(f, "states in this board's store: {}", shown.collect::<Vec<_>>().join(", "))
+                write!(f, "snapshots in this board's store: {}", shown.collect::<Vec<_>>().join(", "))
             }
             Self::Row(epoch, revision) => {
                 write!(f, "epoch {epoch}, revision {revision} of its row")
@@ -97,20 +97,17 @@ impl Explain for Finding {
 impl fmt::Display for StandbyFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unable => f.write_str("holds its state, but cannot start it"),
+            Self::Unable => f.write_str("holds its data, but cannot start it"),
             Self::WouldBeUnable(active) => {
-                write!(f, "holds its state, but could not start it if {active} died")
+                write!(f, "holds its data, but could not start it if {active} died")
             }
-            Self::Away => f.write_str("holds its state, but is not up, so it cannot take over"),
-            Self::CarriesOn(active) => write!(f, "holds its state and takes over if {active} dies"),
-            Self::Holds => f.write_str("holds its state"),
+            Self::Away => f.write_str("holds its data, but is not up, so it cannot take over"),
+            Self::CarriesOn(active) => write!(f, "holds its data and takes over if {active} dies"),
+            Self::Holds => f.write_str("holds its data"),
             Self::Replaced(future_standby) => {
-                write!(
-                    f,
-                    "holds its state; {future_standby} is being given the state to replace it"
-                )
+                write!(f, "holds its data; {future_standby} is being given the data to replace it")
             }
-            Self::Fetching => f.write_str("holds its state, and is getting its images ready"),
+            Self::Fetching => f.write_str("holds its data, and is getting its images ready"),
             Self::NotFilled => {
                 f.write_str("is the standby, but its copy is incomplete or out of date")
             }

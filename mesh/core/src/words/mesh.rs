@@ -167,7 +167,7 @@ impl Explain for BoardReason {
         match self {
             Self::Leaving => f.write_str("leaving: its services move to other boards first"),
             Self::Volatile => f.write_str(
-                "a reboot deletes its data folder (tmpfs), so it decides nothing and keeps no state",
+                "a reboot deletes its data folder (tmpfs), so it decides nothing and keeps no data",
             ),
             Self::Stalled { worst_ms, preset, carried_ms } => write!(
                 f,
@@ -176,7 +176,10 @@ impl Explain for BoardReason {
             ),
             Self::Suspected(by) => write!(f, "no answer to {}", by.join(", ")),
             Self::Down(ago @ DOWN_FOR_LONG_SECONDS..) => {
-                write!(f, "no answer; declared down {ago} s ago. If it is gone permanently: {forget}")
+                write!(
+                    f,
+                    "no answer; declared down {ago} s ago. If it is gone permanently: {forget}"
+                )
             }
             Self::Down(ago) => write!(f, "no answer; declared down {ago} s ago"),
             Self::Left(ago) => write!(f, "left {ago} s ago"),

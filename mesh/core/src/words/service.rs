@@ -62,7 +62,7 @@ impl Explain for ServiceReason {
                 also.iter().try_for_each(|also| write!(f, "; {}", also.in_terms(terms)))
             }
             Self::Moving => f.write_str(
-                "it moves to its standby: it ends here, and the standby gets its last state",
+                "it moves to its standby: it ends here, and the standby gets its last snapshot",
             ),
             Self::DownWithoutData(active) => write!(
                 f,
@@ -83,7 +83,7 @@ impl Explain for ServiceReason {
                 write!(f, "stopped by an operator; {start_again} to start it")?;
                 match only_on {
                     None => Ok(()),
-                    Some(active) => write!(f, "; only {active} holds its state now"),
+                    Some(active) => write!(f, "; only {active} holds its data now"),
                 }
             }
             Self::DownUndecided(active) => write!(
@@ -106,10 +106,10 @@ impl Explain for ServiceReason {
                  service runs again when {active} returns. `{hedgerow} recover` can use an older copy, if a board has one"
             ),
             Self::StateLost(active) => {
-                write!(f, "its state on {active} is lost; its standby takes over, if there is one with a usable copy. Otherwise restore a backup")
+                write!(f, "its data on {active} is lost; its standby takes over, if there is one with a usable copy. Otherwise restore a backup")
             }
             Self::StateMissing { active, why } => {
-                write!(f, "{active} does not have its state, so its standby takes over: {why}")
+                write!(f, "{active} does not have its data, so its standby takes over: {why}")
             }
 Self::StartsAgain { exit, .. } if exit == PAUSED => {
 write!(f, "{exit} until its board reaches the standby or a master")
@@ -136,7 +136,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
             }
             Self::NotCopied { active, why } => write!(
                 f,
-                "{active} cannot copy its state, so what the service writes now would be lost with \
+                "{active} cannot copy its data, so what the service writes now would be lost with \
                  that board: {why}"
             ),
             Self::CommitWaits { seconds, blocked } => {
@@ -149,7 +149,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
             ),
             Self::OperatorRevoked => write!(
                 f,
-                "the operator who ordered it was revoked later, so it runs on: check its service \
+                "the operator who deployed it was revoked later, so it runs on: check its service \
                  file and give it to `{hedgerow} run` again",
             ),
             Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unprotected: {reasons} to be its standby"),
@@ -178,7 +178,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
             ),
             Self::CopiedSeldom(seconds) => write!(
                 f,
-                "its state is copied only every {seconds} s, because it is paused while its \
+                "its data is copied only every {seconds} s, because it is paused while its \
                  large files are read. To avoid that, use the write log"
             ),
             Self::StandbyAway => f.write_str(
@@ -198,7 +198,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
                  service"
             ),
             Self::OlderStatesGone => f.write_str(
-                "the disk of this board is nearly full, so it removed older states that `keep_states` \
+                "the disk of this board is nearly full, so it removed older snapshots that `keep_states` \
                  asks for: free some space",
             ),
             Self::Unchecked { before: None } => {
@@ -208,7 +208,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
                 write!(f, "{before}; it was started again, and clients wait until it passes")
             }
             Self::StandbyFetching => f.write_str("its standby is fetching the images or the secrets"),
-            Self::StandbyFilling => f.write_str("its standby does not hold its whole state yet"),
+            Self::StandbyFilling => f.write_str("its standby does not hold all its data yet"),
         }
     }
 }
@@ -220,12 +220,12 @@ impl Explain for CommitBlocker {
             Self::NoStandby => f.write_str("the service has no standby"),
             Self::StandbyAway(standby) => write!(f, "its standby {standby} is not up"),
             Self::NotConfirmed(standby) => {
-                write!(f, "its standby {standby} has not confirmed the state")
+                write!(f, "its standby {standby} has not confirmed the data")
             }
             Self::DiskFull(standby) => write!(
                 f,
                 "the disk of its standby {standby} is full or fails; another board is given the \
-                 state to replace it"
+                 data to replace it"
             ),
             Self::DiskFullNoRoom { standby, reasons } => write!(
                 f,

@@ -150,7 +150,7 @@ pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'
             && by_bulk
             && pipe.keep_alive(client.offer_by_bulk(&task.service, id)).await??
         {
-            return Err(error(BY_BULK, "the state is in place").into());
+            return Err(error(BY_BULK, "the snapshot is in place").into());
         }
     }
     if opened.is_none() && state.is_some() {

@@ -78,7 +78,7 @@ impl Client {
             let is_here = node.holds_state(&instance, state);
             is_here.then(|| (instance, services.copies.inputs()))
         });
-        let replaced = || failed("it has only newer states");
+        let replaced = || failed("it has only newer snapshots");
         let (instance, inputs) = found.await.map_err(failed)?.ok_or_else(replaced)?;
 
         // This input pins any state. Its type is released, and can get no further variant.
@@ -168,12 +168,12 @@ impl Subject<'_> {
             let secured =
                 self.queue().await?.run(move |worker| worker.storage.before_edits(captures)).await;
             if let Err(error) = secured.map_err(failed)? {
-                tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older states");
+                tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older snapshots");
             }
             let synced = self.queue().await?.run(|worker| worker.sync_ended_run()).await;
             if let Err(why) = synced.map_err(failed)? {
                 return Ok(Err(format!(
-                    "a reboot may replace its folder with a stored state: {why}"
+                    "a reboot may replace its folder with a stored snapshot: {why}"
                 )));
             }
         }
@@ -189,7 +189,9 @@ impl Subject<'_> {
         let is_current = |it: &LocalData| !it.is_stopped || it.is_at_rest;
         let data = self.until(REST_TIMEOUT, |it| is_current(it) || !it.has_begun).await?;
         if !is_current(&data) {
-            return Ok(Err("its next start may replace its folder with a stored state".to_owned()));
+            return Ok(Err(
+                "its next start may replace its folder with a stored snapshot".to_owned()
+            ));
         }
         self.client.adopt_stopped(&self.instance).await.map_err(failed)?;
         let (queue, epoch) = (self.queue().await?, self.epoch);

@@ -93,7 +93,7 @@ impl Client {
             Unlimited::add_notice(&unlimited, &view.instance, remarks);
             if without_log.contains(&view.instance) {
                 let text = format!(
-                    "it has no write log, so a takeover can lose what it has synced to the volumes of its image. \
+                    "it has no write log, so a failover can lose what it has synced to the volumes of its image. \
                      Set `replicate.engine` to \"log\" in its file, and use `{} run FILE`",
                     self.terms.hedgerow
                 );
@@ -256,7 +256,7 @@ impl Client {
             .failing_copies()
             .remove(name)
             .filter(|_| !runs_here && !is_protected_without(view, me));
-        let failing = failing.map(|why| format!("this board cannot fetch its state: {why}"));
+        let failing = failing.map(|why| format!("this board cannot fetch its data: {why}"));
         all.extend(failing.map(problem("not-copied")));
         // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
         let newest = (view.service_state() == ServiceState::Unknown)
@@ -264,7 +264,7 @@ impl Client {
             .flatten();
         let since = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let state = since.map(|since| {
-            format!("its newest state on this board is from {} UTC", date(since.as_secs()))
+            format!("its newest snapshot on this board is from {} UTC", date(since.as_secs()))
         });
         all.extend(state.map(notice("remembered")));
         all.extend(self.services.workers.remark(name).map(notice("older-copy")));
@@ -448,7 +448,7 @@ fn fsyncs(view: &InstanceView) -> Option<Remark> {
         )),
         FsyncState::Off if runs_here => Some(Remark::notice(
             "no-write-log",
-            format!("a takeover can lose what it has synced: {}", write_log::why_off()),
+            format!("a failover can lose what it has synced: {}", write_log::why_off()),
         )),
         _ => None,
     }

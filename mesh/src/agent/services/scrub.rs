@@ -114,7 +114,7 @@ impl Client {
                     if let Err(error) =
                         self.scrub_job(&instance, |worker| worker.storage.check_history()).await
                     {
-                        tracing::warn!(%instance, error.message, "the space of its older states is unknown");
+                        tracing::warn!(%instance, error.message, "the space of its older snapshots is unknown");
                     }
                     if let Err(error) = self.scrub_suspect(&instance).await {
                         tracing::warn!(%instance, error.message, "damage waits for the next scrub");
@@ -128,7 +128,7 @@ impl Client {
     /// Drops and reports the states that a file server has given up.
     pub(super) async fn drop_lost_states(&self, instance: &Instance) {
         if let Err(error) = self.scrub_job(instance, |worker| worker.storage.check_guard()).await {
-            tracing::warn!(%instance, error.message, "some of its listed states may be lost");
+            tracing::warn!(%instance, error.message, "some of its listed snapshots may be lost");
         }
     }
 

@@ -82,7 +82,7 @@ impl Client {
             (Some(pinned), warning) => Ok(Some((pinned, warning))),
             (None, None) if wanted.is_none() && is_first_here == Some(true) => Ok(None),
             (None, Some(why)) if is_first_here.is_some() => Err(failed(why)),
-            (None, _) => Err(error(NO_STATE, format!("it has no such state of {instance}"))),
+            (None, _) => Err(error(NO_STATE, format!("it has no such snapshot of {instance}"))),
         }
     }
 
@@ -162,14 +162,14 @@ impl Client {
         for (board, name) in boards.await.map_err(failed)? {
             match self.open_state((board, &name), instance, Verb::GetState, &which).await {
                 Ok(Some(reader)) => return put_into(reader, into).await,
-                Ok(None) => return Err(error(NO_STATE, format!("{instance} has no state yet"))),
+                Ok(None) => return Err(error(NO_STATE, format!("{instance} has no snapshot yet"))),
                 Err(why) if why.code == NO_VOLUME => return Err(why),
                 Err(why) => drop(first_error.get_or_insert((name, why))),
             }
         }
         Err(match first_error {
             Some((board, why)) => error(&why.code, format!("{board}: {}", why.message)),
-            None => error(NO_STATE, format!("no board that is up has a state of {instance}")),
+            None => error(NO_STATE, format!("no board that is up has a snapshot of {instance}")),
         })
     }
 

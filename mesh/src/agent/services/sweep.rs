@@ -258,7 +258,7 @@ impl Sweeper {
             let of = instance.clone();
             let is_queued = queue.put(move |worker| {
                 if let Err(error) = worker.delete_forgotten(is_removed, age_s) {
-                    tracing::warn!(instance = %of, %error, "old states stay for now");
+                    tracing::warn!(instance = %of, %error, "old snapshots stay for now");
                 }
             });
             !(is_removed && is_queued)

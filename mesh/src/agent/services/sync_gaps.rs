@@ -37,7 +37,7 @@ impl Client {
             _ => "lacks seccomp, or another program intercepts its system calls",
         };
         let text = format!(
-            "a takeover can lose writes that it has saved only with `sync` or `syncfs`, because {} {cause}. \
+            "a failover can lose writes that it has saved only with `sync` or `syncfs`, because {} {cause}. \
              Call fsync or `sync FILE` instead",
             view.active
         );

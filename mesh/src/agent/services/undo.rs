@@ -110,7 +110,7 @@ impl Client {
         id: CheckpointId,
     ) -> Result<()> {
         let opened = self.open_undo_state(name, id).await?;
-        let gone = || error(NO_STATE, "the state is gone");
+        let gone = || error(NO_STATE, "the snapshot is gone");
         let queue = self.store_queue(name).await?.ok_or_else(gone)?;
         let (folder, of) = (self.service_folder(name), queue.clone());
         let read = on_thread(move || {

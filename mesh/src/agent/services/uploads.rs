@@ -159,7 +159,9 @@ impl Client {
                 .then(|| services.copies.fetch_given(swarm, instance, id, from))
         });
         let other = || {
-            failed("it has the state, but is neither the active nor the standby. Restore it again")
+            failed(
+                "it has the snapshot, but is neither the active nor the standby. Restore it again",
+            )
         };
         fetch.await.map_err(failed)?.ok_or_else(other)?.await.map_err(failed)
     }
@@ -226,7 +228,7 @@ async fn fetch_with_retries(
         match fetch(client, instance, id).await {
             Ok(fetched) => stored = Some(fetched),
             Err(ReplyError { message, .. }) => {
-                let why = format!("it waits for the state from which it is restored: {message}");
+                let why = format!("it waits for the snapshot from which it is restored: {message}");
                 client.services.waiting.set(instance, Some(why));
             }
         }
@@ -248,7 +250,7 @@ async fn place_first_state(client: &Client, instance: &Instance) -> Result<(), R
         (services.copies.stores(), disk, node.newest_state(&of).is_some())
     });
     let (stores, disk, has_data) = found.await.map_err(failed)?;
-    let disk = disk.ok_or_else(|| failed("its order has not arrived yet"))?;
+    let disk = disk.ok_or_else(|| failed("its deployment has not arrived yet"))?;
     if disk.is_none() || has_data || client.services.workers.has(instance) {
         return Ok(());
     }

@@ -30,7 +30,7 @@ impl Orders {
         }
         if all.is_empty() && everywhere::is_known(&self.session, name).await {
             return Err(Error::Failed(format!(
-                "{name} is a service with `everywhere`, and `stop` drops its order: `{0} rollback {name}` or `{0} run` starts it",
+                "{name} is a service with `everywhere`, and `stop` drops its deployment: `{0} rollback {name}` or `{0} run` starts it",
                 self.session.program
             )));
         }

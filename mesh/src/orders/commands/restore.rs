@@ -101,7 +101,7 @@ impl Orders {
         if !is_on_active || needs_run && !at.is_given() {
             let reader = self.read_state_in_parts(&view.instance, StateAt::Named(at)).await?;
             let mut reader = reader
-                .ok_or_else(|| Error::refused(NO_STATE, format!("{instance} has no state")))?;
+                .ok_or_else(|| Error::refused(NO_STATE, format!("{instance} has no snapshot")))?;
             let origin = Origin::Board(&mut reader);
             uploads.bytes = origin.bytes();
             at = upload::put_state(&self.session, (&view.instance, None), origin, Some(&view))
@@ -123,7 +123,7 @@ impl Orders {
         let Uploads { states, bytes } = uploads;
         let Source::Revision(revision) = &run.source else {
             return Err(Error::Usage(
-                "only a revision can replace the states of a service".to_owned(),
+                "only a revision can replace the snapshots of a service".to_owned(),
             ));
         };
         if states.is_empty() {
@@ -177,7 +177,7 @@ impl Orders {
             }
             if it.ready && !is_stopped(it) || up.iter().all(|board| board.name != it.active) {
                 let message = format!(
-                    "the board of {} is down. Wait for the takeover, or remove the service first: `{} rm {} --force`",
+                    "the board of {} is down. Wait for the failover, or remove the service first: `{} rm {} --force`",
                     it.instance,
                     self.session.program,
                     it.service()
@@ -197,7 +197,9 @@ impl Orders {
     ) -> Result<()> {
         let name = revision.spec.name.to_string();
         if revision.is_everywhere || revision.spec.state.is_none() {
-            return Err(Error::Usage(format!("{name} has no state folder, so it takes no state")));
+            return Err(Error::Usage(format!(
+                "{name} has no state folder, so it takes no snapshot"
+            )));
         }
         if self.session.wire().await? < WIRE_PLACES {
             let message = format!("update all boards first: older ones cannot restore {name}");
@@ -207,7 +209,7 @@ impl Orders {
         if count > revision.spec.later.placement.instances() {
             revision.spec.later.placement.count = count;
             revision.spec.check().map_err(|why| Error::Usage(format!("{name}: {why}")))?;
-            self.session.note(&format!("{name} gets {count} instances, one for each state."));
+            self.session.note(&format!("{name} gets {count} instances, one for each snapshot."));
         }
         Ok(())
     }
@@ -226,7 +228,7 @@ impl Orders {
     /// Waits until these instances serve under a later epoch. Their boards unpack `bytes` first.
     async fn follow_restore(&self, before: &[InstanceView], bytes: u64) -> Result<()> {
         let Some(name) = before.first().map(InstanceView::service) else { return Ok(()) };
-        let _step = self.session.step(Progress::Began(&format!("{name} gets its state")));
+        let _step = self.session.step(Progress::Began(&format!("{name} gets its data")));
         let goal = Goal::of_restore(name, before).unpacking(bytes);
         follow::follow(&self.session, &goal).await.map(drop)
     }

@@ -92,13 +92,13 @@ impl Orders {
         let states = undo::checked_states(&self.session, &views, all, &target).await?;
         for InstanceView { instance, .. } in surplus {
             self.session.warn(&format!(
-                "{instance} is scaled away, so it keeps its present data. `{} states {instance}` lists its older states",
+                "{instance} is scaled away, so it keeps its present data. `{} states {instance}` lists its older snapshots",
                 self.session.program
             ));
         }
         for path in writable_local_paths(&target.spec) {
             self.session.warn(&format!(
-                "the local path {path} is in no state, so it keeps its present files"
+                "the local path {path} is in no snapshot, so it keeps its present files"
             ));
         }
         let run = Run::of_revision(target, format!("rollback to {revision} with data"));

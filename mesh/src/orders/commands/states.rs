@@ -114,7 +114,7 @@ impl Orders {
                 Err(error) => failures.add(board, error),
             }
         }
-        let what = if which.state.is_some() { "such a state" } else { "a state" };
+        let what = if which.state.is_some() { "such a snapshot" } else { "a snapshot" };
         let missing = format!("no board that is up has {what} of {name}");
         newest.map(Some).ok_or_else(|| failures.or(NO_STATE, missing))
     }

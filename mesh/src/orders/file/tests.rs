@@ -142,7 +142,7 @@ fn each_mistake_is_reported_with_its_place_and_what_to_write() {
         (with("keep_states = { hourly = 24 }"), "3:15: `keep_states` needs `state`"),
         (
             with("state = \"state\"\nkeep_states = { hourly = 90, daily = 11 }"),
-            "4:15: `keep_states` asks for 101 states",
+            "4:15: `keep_states` asks for 101 snapshots",
         ),
         (
             with("on_isolation = \"keep-running\"\nreplicate = { commit = \"standby\" }"),

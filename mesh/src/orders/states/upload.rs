@@ -268,7 +268,7 @@ async fn send_part(channel: &Channel, part: &Part, open: &OpenPart) -> pipe::Res
 
 impl Debug for InitialState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "state {} for instance {}", self.manifest.ckpt, self.ordinal)
+        write!(f, "snapshot {} for instance {}", self.manifest.ckpt, self.ordinal)
     }
 }
 

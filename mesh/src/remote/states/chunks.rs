@@ -76,7 +76,7 @@ pub(crate) async fn offer_part<F: Future<Output = Result<Vec<u8>>>>(
         let (hashes, []) = request.as_chunks::<HASH_BYTES>() else { return Err(garbled()) };
         let ids: Vec<ChunkId> = hashes.iter().copied().map(ChunkId).collect();
         if let Some(id) = ids.iter().find(|id| known.binary_search(id).is_err()) {
-            return Err(failed(format!("the chunk {id:.12} is not part of the state")));
+            return Err(failed(format!("the chunk {id:.12} is not part of the snapshot")));
         }
         pipe.send(&pipe.keep_alive(read(ids)).await??).await?;
     }

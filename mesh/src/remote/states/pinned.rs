@@ -41,7 +41,7 @@ fn refusal(why: NotOffered, service: &str, which: &Which) -> ReplyError {
         }
         NotOffered::TooLarge => {
             let advice = "use `export` or `backup` of the release that runs on the boards";
-            let why = format!("the state of {service} is too large for this program: {advice}");
+            let why = format!("the snapshot of {service} is too large for this program: {advice}");
             error(TOO_LARGE, why)
         }
     }

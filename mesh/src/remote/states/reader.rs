@@ -149,7 +149,7 @@ impl StateReader {
         all.sort_unstable();
         let find = |id: &ChunkId| match all.binary_search_by_key(id, |(id, _)| *id) {
             Ok(index) => Ok(all[index]),
-            Err(_) => Err(failed(format!("the chunk {id:.12} is not part of the state"))),
+            Err(_) => Err(failed(format!("the chunk {id:.12} is not part of the snapshot"))),
         };
         ids.iter().map(find).collect()
     }
@@ -157,7 +157,7 @@ impl StateReader {
     fn with_context(&self, ReplyError { code, message }: ReplyError) -> ReplyError {
         ReplyError {
             code,
-            message: format!("cannot read the state from {}: {message}", self.board),
+            message: format!("cannot read the snapshot from {}: {message}", self.board),
         }
     }
 }

@@ -100,7 +100,7 @@ impl Source for RemoteSource {
         self.arriving = None;
         let (answer, part) = oneshot::channel();
         let _ = self.requests.blocking_send(Request::Part(answer));
-        part.blocking_recv().map_err(|_| io::Error::other("a part of the state has not arrived"))
+        part.blocking_recv().map_err(|_| io::Error::other("a part of the snapshot has not arrived"))
     }
 
     fn announce(&mut self, wanted: &mut dyn Iterator<Item = Wanted>) {

@@ -97,7 +97,7 @@ impl<'a> Fallback<'a> {
     /// Prepares the state folder for the next try, and tells the operator.
     pub(super) fn step(&mut self, thread: &Thread, why: &str) -> Result<(), StartError> {
         let instead = match self.roll_back() {
-            Some(before) => format!("it continues from the state before, {}", ckpt(before)),
+            Some(before) => format!("it continues from the snapshot before, {}", ckpt(before)),
             None => {
                 self.put_newest()?;
                 self.discard()?;

@@ -143,7 +143,7 @@ impl Volumes {
     pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
         // This also covers the import that follows. A service must start on a full disk, and markers rarely change.
         if let Err(error) = self.before_change(MARKERS) {
-            tracing::warn!(%error, "service {}: a new import would cost older states", plan.service);
+            tracing::warn!(%error, "service {}: a new import would cost older snapshots", plan.service);
         }
         self.change_volumes(all, plan)?;
         let mut new = Vec::new();

@@ -44,16 +44,16 @@ pub fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
 /// How this board holds the state of the service in the folder `service`, for its operator. None if it holds none.
 pub fn describe(service: &Path) -> Option<&'static str> {
     if links::is_served(service) {
-        return Some("this board logs each write to its state");
+        return Some("this board logs each write to its data");
     }
     let link = service.join(EpochMarker::read(service).ok()??.state);
     if is_own_link(&link) {
         return Some(
-            "this board still holds its state in btrfs; its next start here moves it to an ordinary folder, if the \
+            "this board still holds its data in btrfs; its next start here moves it to an ordinary folder, if the \
              disk has space for a copy",
         );
     }
-    Folder::open(link).is_ok().then_some("this board holds its state in an ordinary folder")
+    Folder::open(link).is_ok().then_some("this board holds its data in an ordinary folder")
 }
 
 /// What is wrong with the state folder of the service in the folder `service`. None if all seems well, or if the

@@ -265,7 +265,7 @@ impl<'a> InPlace<'a> {
         if self.site.is_live()
             && let Err(error) = self.catch_up()
         {
-            tracing::warn!(instance = %self.site.instance, %error, "its older states may be lost");
+            tracing::warn!(instance = %self.site.instance, %error, "its older snapshots may be lost");
         }
         if self.site.is_live() {
             self.replace_live_folder()?;
@@ -325,7 +325,7 @@ impl<'a> InPlace<'a> {
 
     /// The files stay: they may be the last copy. The next volume is private.
     fn remove_index(&mut self, error: &Error) -> Result<()> {
-        tracing::error!(instance = %self.site.instance, %error, "the index of its states cannot be read, and is replaced");
+        tracing::error!(instance = %self.site.instance, %error, "the index of its snapshots cannot be read, and is replaced");
         self.close_volume();
         self.discard_in_home(INDEX)
     }

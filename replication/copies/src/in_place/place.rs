@@ -50,7 +50,9 @@ impl InPlace<'_> {
         }
 
         if target != *self.volume()?.head() && self.cancel_move()? {
-            return Err(Error::damaged(format!("state {} must be fetched again", ckpt(id))).into());
+            return Err(
+                Error::damaged(format!("snapshot {} must be fetched again", ckpt(id))).into()
+            );
         }
         self.volume()?.fold(&target, &[])?;
         if !damaged.files.is_empty() {
@@ -109,7 +111,7 @@ impl InPlace<'_> {
             && !(is_guarded && self.is_live_at(state).unwrap_or(true))
             && let Err(error) = self.leave_live_folder()
         {
-            tracing::error!(instance = %self.site.instance, %error, "its older states on this board may get lost");
+            tracing::error!(instance = %self.site.instance, %error, "its older snapshots on this board may get lost");
         }
     }
 
@@ -142,7 +144,8 @@ impl InPlace<'_> {
         let bytes = self.volume()?.bytes_to_secure(name)?;
         // Small files need no more than the reserve of the volume itself.
         if lacks_space(self.site.folder(), bytes + bytes.min(RESERVE_BYTES)) {
-            let why = format!("older states need a copy of {bytes} bytes in ./{}", path.display());
+            let why =
+                format!("older snapshots need a copy of {bytes} bytes in ./{}", path.display());
             return Err(Error::Full(io::Error::new(io::ErrorKind::StorageFull, why)).into());
         }
         Ok(self.volume()?.secure(name)?)

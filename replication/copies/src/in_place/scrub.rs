@@ -269,7 +269,7 @@ impl InPlace<'_> {
             if matches!(first, Difference::Chunk { .. }) {
                 let file = shown_path(&new, number);
                 DamageLog(self.site).record_damage_in_use(&format!(
-                    "{file} has other content but the same size and time, and new states have that content"
+                    "{file} has other content but the same size and time, and new snapshots have that content"
                 ));
                 break;
             }
@@ -294,7 +294,7 @@ impl InPlace<'_> {
         let changed = volume.foreign_change(from.is_some() || has_lost_notes, written)?;
         if let Some(file) = changed.map(|it| shown_path(volume.tracked(), it)) {
             DamageLog(self.site).record_damage_in_use(&format!(
-                "{file} differs from its checksums where the service has not written. Unless you have edited the file, new states have that damage"
+                "{file} differs from its checksums where the service has not written. Unless you have edited the file, new snapshots have that damage"
             ));
         }
         Ok(())

@@ -159,9 +159,9 @@ impl InPlace<'_> {
 
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let why = if lacks_space {
-            "states here have given up their space for newer data: free some space"
+            "snapshots here have given up their space for newer data: free some space"
         } else {
-            "states here cannot be read: check the disk, and whether another program changes the files"
+            "snapshots here cannot be read: check the disk, and whether another program changes the files"
         };
         tracing::error!(instance = %self.site.instance, lost = %names.join(", "), "{why}");
         self.catalog.report_lost(lost.into_iter().map(to_checkpoint_id).collect());

@@ -58,7 +58,7 @@ pub fn describe(store: &Path, service: &str, runs_here: bool) -> Option<String> 
     };
     let note: PathBuf = store.join(NOTE);
     Some(format!(
-        "most of its files or bytes are gone: it had {}, and then {}. This board keeps the full state {state}: {back}. If that \
+        "most of its files or bytes are gone: it had {}, and then {}. This board keeps the full snapshot {state}: {back}. If that \
          is intended, remove {}, also on any other board that has this file",
         amount(had),
         amount(left),

@@ -51,10 +51,10 @@ pub fn recent_losses(store: &Path) -> Option<(String, bool)> {
             || UndoList::read(store).states.iter().any(|it| ckpt(it.id).to_string() == id);
         let state = match kind {
             "checkpoint" => (0, format!("checkpoint {id}")),
-            "restore" => (0, format!("state {id} from before a restore")),
+            "restore" => (0, format!("snapshot {id} from before a restore")),
             "undo" if is_back() => continue,
-            "undo" => (1, format!("state {id} from before an update")),
-            _ => (2, format!("older state {id}")),
+            "undo" => (1, format!("snapshot {id} from before an update")),
+            _ => (2, format!("older snapshot {id}")),
         };
         states.insert(state);
         causes.insert(match cause {

@@ -91,7 +91,7 @@ impl Bases {
     /// The result keeps removed files open, so it serves only one batch.
     fn open(&self) -> Result<Offline> {
         let volume = open_offline(&self.store, &self.service)?;
-        volume.ok_or_else(|| Error::invalid("this board has no states in place"))
+        volume.ok_or_else(|| Error::invalid("this board has no snapshots in place"))
     }
 }
 

@@ -186,7 +186,7 @@ impl Sending<'_> {
                 }
                 Some(Request::Finished) => return Ok(true),
                 None => return Ok(false),
-                Some(_) => return Err(garbled("not a request for a state in place")),
+                Some(_) => return Err(garbled("not a request for a snapshot in place")),
             }
             self.is_stalled.store(is_stalled, Ordering::Relaxed);
             if !is_stalled {

@@ -84,7 +84,7 @@ fn by_any_engine(
             && !captured.unchanged
             && let Err(error) = storage.before_edits(true)
         {
-            tracing::warn!(instance = %storage.site.instance, %error, "an edit of its files may cost its newest state");
+            tracing::warn!(instance = %storage.site.instance, %error, "an edit of its files may cost its newest snapshot");
         }
         return Ok(captured);
     }

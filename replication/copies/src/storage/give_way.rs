@@ -287,7 +287,7 @@ impl Storage {
         match self.volume().and_then(|volume| Ok(volume.check_evictions(&guard)?)) {
             Ok(lost) => self.in_place().report_given_up(lost),
             Err(error) => {
-                tracing::warn!(instance = %self.site.instance, %error, "some of its listed states may be lost")
+                tracing::warn!(instance = %self.site.instance, %error, "some of its listed snapshots may be lost")
             }
         }
     }
@@ -352,7 +352,7 @@ impl Storage {
                 if !lacks_space(self.site.folder(), bytes) {
                     break;
                 }
-                tracing::debug!(state = %id, ?reason, file_bytes, "a state gives way");
+                tracing::debug!(state = %id, ?reason, file_bytes, "a snapshot gives way");
                 self.volume()?.drop_states(&[id])?;
                 self.in_place().report_given_up(vec![id]);
                 self.volume()?.collect()?;

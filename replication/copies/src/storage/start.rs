@@ -62,13 +62,13 @@ impl Storage {
         replay: Replay,
     ) -> Result<Taints, StorageError> {
         if self.in_place().kept_root(id)?.is_none() {
-            return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
+            return Err(Error::damaged(format!("snapshot {} is lost", ckpt(id))).into());
         }
 
         if replay != Replay::No
             && let Err(error) = self.reclaim_space_to_start(ckpt(id))
         {
-            tracing::warn!(instance = %self.site.instance, %error, "older states cannot give way to its start");
+            tracing::warn!(instance = %self.site.instance, %error, "older snapshots cannot give way to its start");
         }
         self.in_place().fold_with_log((id, root), replay)
     }
@@ -104,7 +104,7 @@ impl Storage {
 
         match restore(&state, &self.manifests.store()?.chunks(STATES), folder, restore_options()) {
             Err(error @ RestoreError::OldStays { .. }) => {
-                tracing::warn!(%error, "the state was put in place");
+                tracing::warn!(%error, "the snapshot was put in place");
                 Ok(())
             }
             other => Ok(other?),

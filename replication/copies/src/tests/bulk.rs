@@ -267,12 +267,12 @@ async fn a_board_that_may_not_fetch_is_refused_and_may_ask_again_on_the_same_str
     let (mut a, mut b) = pair(TCP).await;
     a.copies.serve(shop(), &[], None);
     let (refused, streams) = fetch(&mut a, &mut b, 1).await;
-    assert!(refused.unwrap_err().why.contains("gives no states"));
+    assert!(refused.unwrap_err().why.contains("gives no snapshots"));
     assert_eq!(streams, 1);
     a.copies.serve(shop(), &[b.id], None);
     let (unknown, streams) = fetch(&mut a, &mut b, 7).await;
     let unknown = unknown.unwrap_err();
-    assert!(unknown.why.contains("no complete state 1.7"), "{unknown}");
+    assert!(unknown.why.contains("no complete snapshot 1.7"), "{unknown}");
     let (fetched, more) = fetch(&mut a, &mut b, 1).await;
     assert!(fetched.is_ok() && streams + more == 0, "{fetched:?}");
 }

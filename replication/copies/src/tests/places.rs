@@ -207,7 +207,7 @@ async fn a_restore_or_failed_trial_of_large_data_sets_aside_only_what_differs() 
             assert_eq!(set_aside(&board.home, reason), ["new"]);
             let entry = board.entry(reason).unwrap();
             assert_eq!(entry.path().join("link").exists(), bytes == SMALL);
-            assert_eq!(entry.note.why.about.contains("differ from state 3.1"), bytes == LARGE);
+            assert_eq!(entry.note.why.about.contains("differ from snapshot 3.1"), bytes == LARGE);
         }
     }
 }

@@ -63,7 +63,7 @@ impl StoreWorker {
         // The present data comes first, so a failure must not stop the copy.
         let instance = self.site.instance.clone();
         let warn = |error: &dyn Display| {
-            tracing::warn!(%instance, %error, "its data from before the takeover is not kept");
+            tracing::warn!(%instance, %error, "its data from before the failover is not kept");
         };
         let stored = self.store_last_run(&mark, is_scanned).inspect_err(|error| warn(error));
         let state = stored.ok().flatten().map(|id| UndoState {

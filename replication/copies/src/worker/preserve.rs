@@ -529,7 +529,8 @@ impl StoreWorker {
         let from = Folder::open(&inbox)?;
         let all = segments(&inbox)?;
 
-        let about = format!("the write log after state {first}, which could not be applied to it");
+        let about =
+            format!("the write log after snapshot {first}, which could not be applied to it");
         Aside::of(&self.site.service).write("log", Why::new("write-log", about), |to| {
             let into = open_parent(to)?.make_folders("log", 0o700)?;
             for segment in all.iter().filter(|segment| segment.0 >= first) {
@@ -754,7 +755,7 @@ fn why_last_copy() -> Why {
 /// Adds that the data is the state `id`.
 fn of_copy(id: CheckpointId, why: Why) -> Why {
     Why {
-        about: format!("{}, state {}", why.about, ckpt(id)),
+        about: format!("{}, snapshot {}", why.about, ckpt(id)),
         origin: Some(Origin::of_copy(id)),
         ..why
     }

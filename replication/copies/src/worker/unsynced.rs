@@ -96,7 +96,7 @@ impl StoreWorker {
         id: CheckpointId,
     ) -> Result<(), FolderError> {
         let about = format!(
-            "files that differ from state {}, which has replaced them after a power cut",
+            "files that differ from snapshot {}, which has replaced them after a power cut",
             ckpt(id)
         );
         let why = Why::new("unsent", about);
@@ -120,8 +120,10 @@ impl StoreWorker {
 
         let head = self.present_root()?;
         let copy = |worker: &mut Self, root: &Root, files: &str| {
-            let why =
-                Why::new("unproven", format!("{files} of state {} that differ, {about}", ckpt(id)));
+            let why = Why::new(
+                "unproven",
+                format!("{files} of snapshot {} that differ, {about}", ckpt(id)),
+            );
             worker.copy_aside(Selection { root, without: Some(&head) }, "", why)
         };
         match copy(self, &root, "files") {
@@ -206,7 +208,7 @@ impl StoreWorker {
             match self.set_aside_once(mark, id, Replaced::State) {
                 // The service could not have continued with that state either.
                 Err(error) if error.is_loss() => {
-                    tracing::warn!(instance = %self.site.instance, %error, "its last state is not set aside");
+                    tracing::warn!(instance = %self.site.instance, %error, "its last snapshot is not set aside");
                 }
                 result => result?,
             }

@@ -23,7 +23,9 @@ pub enum TransferError {
         why: &'static str,
     },
     /// The base state of the transfer is not in the store.
-    #[error("state {from:.12}, which this delta starts from, is not here: send without ancestor")]
+    #[error(
+        "snapshot {from:.12}, which this delta starts from, is not here: send without ancestor"
+    )]
     AncestorMissing {
         /// The hash of the base state.
         from: ManifestHash,
@@ -95,7 +97,7 @@ pub enum TransferError {
         missing: u32,
     },
     /// The state needs more segments than a transfer may have.
-    #[error("the state needs more than {segments_max} segments: split it into layers")]
+    #[error("the snapshot needs more than {segments_max} segments: split it into layers")]
     TooLarge {
         /// The limit.
         segments_max: u32,

@@ -373,7 +373,7 @@ impl Volume {
         if free >= needed {
             return Ok(());
         }
-        let why = format!("the next state needs {needed} free bytes, and {free} are left");
+        let why = format!("the next snapshot needs {needed} free bytes, and {free} are left");
         Err(Error::Full(io::Error::new(ErrorKind::StorageFull, why)))
     }
 }

@@ -50,7 +50,7 @@ impl Import {
     pub fn finish(self) -> Result<Root> {
         match self.last.is_some_and(|it| it.is_last) {
             true => self.rebuild.finish(|_| Ok(())),
-            false => Err(Error::invalid("the last part of the state is missing")),
+            false => Err(Error::invalid("the last part of the snapshot is missing")),
         }
     }
 
@@ -84,7 +84,7 @@ impl Import {
             Some(number) if editor.node(number)?.is_some_and(|it| it.kind == Kind::File) => {
                 Ok(number)
             }
-            _ => Err(refusal(path, "is not a file of an earlier part of the state")),
+            _ => Err(refusal(path, "is not a file of an earlier part of the snapshot")),
         }
     }
 }

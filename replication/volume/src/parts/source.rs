@@ -88,7 +88,7 @@ impl<R: FnMut(Slot) -> Result<Vec<u8>>> ChunkSource for Kept<R> {
         let slot = self.slots.get(id).ok_or(StoreError::ChunkMissing { id: *id })?;
         (self.read.borrow_mut())(*slot).map_err(|error| StoreError::Io {
             doing: "read",
-            path: "the state".to_owned(),
+            path: "the snapshot".to_owned(),
             source: error.into(),
         })
     }

@@ -44,7 +44,7 @@ impl Parts {
     pub fn new(state: &Root, id: CkptId, path: &[u8]) -> Result<Self> {
         let top = match state.resolve(path)? {
             Some(top) if state.node(top)?.is_some_and(|it| it.kind == state::Kind::Folder) => top,
-            _ => return Err(refusal(path, "is not a folder of the state")),
+            _ => return Err(refusal(path, "is not a folder of the snapshot")),
         };
         let (state, walk) = (state.clone(), Walk::new(top, path));
         let mut parts = Self { state, id, top, walk, next: None, index: 0, memory_max: MEMORY_MAX };
@@ -75,7 +75,7 @@ impl Parts {
     /// The next part. It is an error to ask for one after the last.
     pub fn next_part(&mut self) -> Result<(Part, Slots)> {
         if self.index > 0 && self.next.is_none() {
-            return Err(Error::invalid("the state has no further part"));
+            return Err(Error::invalid("the snapshot has no further part"));
         }
         let (mut draft, is_continued) = (Draft::default(), self.is_inside_file());
         while draft.memory < self.memory_max

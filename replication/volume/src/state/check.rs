@@ -59,7 +59,7 @@ fn check_rows(valid: &Root, new: &Root) -> Result<()> {
     for row in valid.diff(new, Keys::all()) {
         let row = row?;
         let (number, key) =
-            Key::parse(&row.key).map_err(|_| Error::bad_peer("a state has an unknown row"))?;
+            Key::parse(&row.key).map_err(|_| Error::bad_peer("a snapshot has an unknown row"))?;
         let is_allowed = row.new.as_ref().map_or(number != 0, |it| key.allows(number, it));
         require(is_allowed, number, "has a malformed row")?;
         for (value, sign) in [(&row.old, -1), (&row.new, 1)] {
@@ -142,5 +142,5 @@ fn is_folder(state: &Root, number: Number) -> Result<bool> {
 }
 
 fn require(holds: bool, number: Number, why: &str) -> Result<()> {
-    if holds { Ok(()) } else { Err(Error::bad_peer(format!("entry {number} of a state {why}"))) }
+    if holds { Ok(()) } else { Err(Error::bad_peer(format!("entry {number} of a snapshot {why}"))) }
 }

@@ -217,5 +217,5 @@ fn named((key, value): Row) -> Result<(Vec<u8>, Number)> {
 }
 
 pub(super) fn missing(number: Number) -> Error {
-    Error::invalid(format!("the state has no entry with the number {number}"))
+    Error::invalid(format!("the snapshot has no entry with the number {number}"))
 }

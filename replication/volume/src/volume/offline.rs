@@ -196,7 +196,7 @@ impl Offline {
     fn search(&mut self, state: &Root, slot: Slot, attempts: u32) -> Result<Vec<u8>> {
         let Slot { number, index } = slot;
         let node = file(state, number)?
-            .ok_or_else(|| Error::invalid(format!("the state has no file {number}")))?;
+            .ok_or_else(|| Error::invalid(format!("the snapshot has no file {number}")))?;
         let Some(id) = state.chunk(number, index)? else {
             return Ok(vec![0; node.chunk_len(index)]);
         };

@@ -48,12 +48,12 @@ impl Reader<'_> {
     pub fn read(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
         if self.volume.record.phase != Phase::Rest {
             return Err(Error::invalid(
-                "the volume is between two states: let the agent finish that",
+                "the volume is between two snapshots: let the agent finish that",
             ));
         }
         let Slot { number, index } = slot;
         let node = file(state, number)?
-            .ok_or_else(|| Error::invalid(format!("the state has no file {number}")))?;
+            .ok_or_else(|| Error::invalid(format!("the snapshot has no file {number}")))?;
         let Some(id) = state.chunk(number, index)? else {
             return Ok(vec![0; node.chunk_len(index)]);
         };

@@ -64,11 +64,11 @@ pub(crate) enum Phase {
 impl Record {
     pub(crate) fn keep(&mut self, id: CkptId, state: Root) -> Result<()> {
         if self.kept.get(&id).is_some_and(|other| *other != state) {
-            return Err(Error::invalid(format!("another state is kept as {id}: drop it first")));
+            return Err(Error::invalid(format!("another snapshot is kept as {id}: drop it first")));
         }
         self.kept.insert(id, state);
         if self.kept.len() > KEPT_MAX {
-            return Err(Error::invalid(format!("{KEPT_MAX} states are kept: drop one first")));
+            return Err(Error::invalid(format!("{KEPT_MAX} snapshots are kept: drop one first")));
         }
         Ok(())
     }

@@ -154,7 +154,9 @@ impl Volume {
             let lacking;
             (lacking, next) = self.lacking_to_keep(state, from, BATCH_CHUNKS)?;
             if state.is_empty() || !lacking.is_empty() {
-                return Err(Error::invalid(format!("the state {id} lacks data: fetch it again")));
+                return Err(Error::invalid(format!(
+                    "the snapshot {id} lacks data: fetch it again"
+                )));
             }
         }
         let mut record = self.record.clone();

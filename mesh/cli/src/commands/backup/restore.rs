@@ -34,9 +34,9 @@ pub(crate) struct RestoreArgs {
     /// The service. With --from, any number of services [default: all].
     #[arg(value_name = "SERVICE", required_unless_present = "from")]
     names: Vec<ShortName>,
-    /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the data of that second. Or a state,
+    /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the data of that second. Or a snapshot,
     /// EPOCH.NUMBER, as `states NAME` lists them. With --from, a time or a backup [default: the newest backup].
-    #[arg(long, value_name = "TIME|STATE|BACKUP", required_unless_present = "from")]
+    #[arg(long, value_name = "TIME|SNAPSHOT|BACKUP", required_unless_present = "from")]
     at: Option<String>,
     /// Take the services from the backups in this folder or on this server, with their files and secrets.
     #[arg(long, value_name = "DIR")]
@@ -53,7 +53,7 @@ pub(crate) struct RestoreArgs {
     /// Only list the files that would change.
     #[arg(long, conflicts_with_all = ["path", "to"])]
     dry_run: bool,
-    /// Also restore the named services if a revoked operator has ordered them, or if no operator has signed their settings.
+    /// Also restore the named services if a revoked operator has deployed them, or if no operator has signed their settings.
     #[arg(long, requires = "from", requires = "names", conflicts_with = "to")]
     trust: bool,
     /// Read the passphrase of the backups from the first line of this file.

@@ -125,7 +125,7 @@ impl fmt::Display for Distrust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unsigned => "no operator has signed its settings",
-            Self::Revoked => "a revoked operator has ordered it",
+            Self::Revoked => "a revoked operator has deployed it",
         })
     }
 }
@@ -190,7 +190,7 @@ impl SavedState {
 
     fn part(&mut self, index: usize) -> io::Result<StatePart> {
         if index >= self.parts.len() {
-            let why = "the backup lacks a part of the state: choose another one";
+            let why = "the backup lacks a part of the snapshot: choose another one";
             return Err(io::Error::other(why));
         }
         let part = StatePart::decode(&self.content(index).map_err(io::Error::other)?)?;

@@ -107,7 +107,7 @@ impl Origin {
             Self::Backup(saved) => Ok((Opened::Backup(saved.open()?.into()), saved.name())),
             Self::State(name, at) => {
                 let reader = export::from_mesh(context, name, *at).await?;
-                let found = format!("the state {}", reader.manifest().ckpt);
+                let found = format!("the snapshot {}", reader.manifest().ckpt);
                 Ok((Opened::Mesh(reader.into()), found))
             }
         }
@@ -135,7 +135,7 @@ impl Origin {
         while selection.needs_pass() {
             let (opened, found) = self.open(context).await?;
             if *origin.get_or_insert(found.clone()) != found {
-                let message = "the states have changed meanwhile: repeat the command";
+                let message = "the snapshots have changed meanwhile: repeat the command";
                 return Err(Failure::failed(message));
             }
             let (archive, input) = io::pipe().map_err(failed)?;

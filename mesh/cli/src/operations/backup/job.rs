@@ -22,7 +22,7 @@ pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
     let revision = context.orders().present_revision(job).await?;
     // Otherwise a board could choose the server that this computer calls, and the data that it restores.
     if revision.is_revoked || revision.ended_by.is_empty() {
-        let message = format!("no valid operator has ordered {job}: repeat `backup --schedule`");
+        let message = format!("no valid operator has deployed {job}: repeat `backup --schedule`");
         return Err(Failure::new(Exit::Failed, "untrusted-revision", message));
     }
     let variable = |name: &str| {

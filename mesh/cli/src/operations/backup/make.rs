@@ -410,7 +410,7 @@ impl Maker<'_> {
         };
         if let Some(why) = reader.doubt() {
             let (instance, board) = (&view.instance, reader.board());
-            *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
+            *doubt = Some(format!("{instance} is a stored snapshot from {board}, because {why}"));
         }
         PackSetWriter::check_capacity(
             reader.part().bytes / u64::from(reader.manifest().chunk_bytes),

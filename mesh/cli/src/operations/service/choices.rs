@@ -67,7 +67,7 @@ pub(crate) struct Choices {
     /// Run this many instances of a service without data.
     #[arg(long, value_name = "COUNT", conflicts_with = "shards")]
     replicas: Option<u64>,
-    /// Run this many instances, each with a state of its own.
+    /// Run this many instances, each with data of its own.
     #[arg(long, value_name = "COUNT")]
     shards: Option<u64>,
     /// The memory that boards keep for each instance, such as "128 MiB".
@@ -111,7 +111,7 @@ enum Keep {
 enum UpdateBy {
     /// Its board starts it again.
     Restart,
-    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same state.
+    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same data.
     Move,
 }
 

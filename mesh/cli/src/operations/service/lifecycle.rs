@@ -43,7 +43,7 @@ pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Ord
     })?;
     let sentence = match &all[..] {
         [one] if one.is_everywhere() => format!(
-            "{name} is ordered everywhere. It runs on the board that was asked; the others were not checked."
+            "{name} is deployed everywhere. It runs on the board that was asked; the others were not checked."
         ),
         [one] => format!("{name} runs on {}.", one.active),
         all => format!("{name} runs with {} instances.", all.len()),
@@ -63,7 +63,7 @@ pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Orde
         _ => ("stopping", "is being stopped"),
     };
     let start = context.hint("; `{}` starts it", &format!("start {name}"));
-    Ok(OrderResult::done(word, &name, format!("{name} {is}. Its state is kept{start}.")))
+    Ok(OrderResult::done(word, &name, format!("{name} {is}. Its data is kept{start}.")))
 }
 
 /// Restarts the instances of a target, one after the other. `on_restarted` gets each instance that runs again.

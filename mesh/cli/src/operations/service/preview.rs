@@ -44,7 +44,7 @@ pub(crate) fn head(it: &Preview) -> String {
                 images.join(", ")
             )
         }
-        _ => "exists, but this board does not know its order".to_owned(),
+        _ => "exists, but this board does not know how it was deployed".to_owned(),
     };
     let runs = match it.instances {
         None => " It runs on every board that fits.".to_owned(),

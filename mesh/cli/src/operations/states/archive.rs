@@ -211,7 +211,9 @@ fn zeros(to: &mut impl Write, count: u64) -> io::Result<()> {
 }
 
 fn inconsistent() -> io::Error {
-    io::Error::other("the parts of the state contradict each other: export it from another board")
+    io::Error::other(
+        "the parts of the snapshot contradict each other: export it from another board",
+    )
 }
 
 fn header(kind: EntryType, meta: &Meta) -> Header {

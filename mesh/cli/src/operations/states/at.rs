@@ -22,7 +22,7 @@ impl FromStr for At {
     fn from_str(text: &str) -> Result<Self, String> {
         read(text.trim(), &ZonedDateTime::now()).ok_or_else(|| {
             format!(
-                "`{text}` is neither a state nor a time: write EPOCH.NUMBER as `hedgerow states` lists \
+                "`{text}` is neither a snapshot nor a time: write EPOCH.NUMBER as `hedgerow states` lists \
                  them, or for instance \"14:00\", \"2026-12-23 14:00\", \"2h ago\" or \
                  \"2026-12-23T14:00:00Z\""
             )

@@ -200,7 +200,7 @@ fn warning(listed: &ExtendedStatesView, time: u64, chosen: CheckpointId) -> Opti
     };
     let rewind = listed.rewinds.iter().find(discards)?;
     Some(format!(
-        "The present data does not descend from the data of that time: at {}, {} went back to the state {}.",
+        "The present data does not descend from the data of that time: at {}, {} went back to the snapshot {}.",
         at::local(rewind.at),
         listed.service,
         rewind.state
@@ -218,14 +218,14 @@ impl NoState {
             Self::TooOld(Some(oldest)) => {
                 let oldest = listed.history.iter().fold(*oldest, |oldest, it| oldest.min(it.from));
                 format!(
-                    "no state of {name} is that old: the oldest one is of {}",
+                    "no snapshot of {name} is that old: the oldest one is of {}",
                     at::local(oldest)
                 )
             }
-            Self::TooOld(None) => format!("no board has a state of {name} with a known time"),
+            Self::TooOld(None) => format!("no board has a snapshot of {name} with a known time"),
             Self::BaseIsGone(at) => format!(
                 "no board has the data that {name} had at that time. It went back to older data at {}, and the \
-                 states from before that have what was discarded then",
+                 snapshots from before that have what was discarded then",
                 at::local(*at)
             ),
         };

@@ -188,8 +188,9 @@ fn compare(present: Option<Files>, wanted: Option<Files>) -> Changes {
 
 impl Changes {
     pub(crate) fn to_text(&self) -> String {
-        let of =
-            self.at.map_or("that state".to_owned(), |it| format!("its data of {}", at::local(it)));
+        let of = self
+            .at
+            .map_or("that snapshot".to_owned(), |it| format!("its data of {}", at::local(it)));
         let mut summary = format!("{} would go back to {of}.", self.object);
         let kinds =
             [("comes back", &self.added), ("changes", &self.changed), ("goes", &self.removed)];
@@ -202,7 +203,7 @@ impl Changes {
             summary += &format!(" Changes after {} are not compared, and go too.", at::local(unix));
         }
         if self.lacks_space {
-            summary += " Its board has no space for a copy of the present files. They stay only as a state, which a full disk \
+            summary += " Its board has no space for a copy of the present files. They stay only as a snapshot, which a full disk \
                         can remove: `export` them first if you may need them.";
         }
 

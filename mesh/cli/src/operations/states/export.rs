@@ -83,7 +83,8 @@ pub(crate) async fn from_mesh(
         read => read?,
     };
     reader.ok_or_else(|| {
-        let message = format!("{name} has no state: it has no state folder, or it has never run");
+        let message =
+            format!("{name} has no snapshot: it has no state folder, or it has never run");
         Failure::new(Exit::NotFound, "no-such-state", message)
     })
 }
@@ -148,7 +149,7 @@ async fn check_newest(context: &Context, name: &ShortName) -> Outcome {
         return Ok(());
     }
     let message = format!(
-        "this board has only older states of {name}: export on {}, or choose one of them with `--at`",
+        "this board has only older snapshots of {name}: export on {}, or choose one of them with `--at`",
         other.board
     );
     Err(Failure::new(Exit::Failed, "older-states", message))
@@ -173,7 +174,7 @@ fn choose(stored: &Stored, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> 
 
 /// The error for a state that is not on this board. It names the boards that have states, if the daemon knows them.
 async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> Failure {
-    let what = if wanted.is_some() { "such a state" } else { "a state" };
+    let what = if wanted.is_some() { "such a snapshot" } else { "a snapshot" };
     let mut message = format!("this board does not have {what} of {name}");
     match (ask(context, name).await, wanted) {
         (Ok(listed), Some(At::Time(time)))
@@ -187,7 +188,7 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
             boards.sort_unstable();
             boards.dedup();
             message += &format!(
-                ". `{}` lists the states on {}: run this command on one of them",
+                ". `{}` lists the snapshots on {}: run this command on one of them",
                 context.command(&format!("states {name}")),
                 boards.join(", ")
             );
@@ -206,6 +207,10 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
 fn unreadable(error: Unreadable) -> Failure {
     match error {
         Unreadable::Folder { path, source } => exit::fault("read", &path, &source),
-        _ => Failure::new(Exit::Folder, "unreadable", format!("the state cannot be read: {error}")),
+        _ => Failure::new(
+            Exit::Folder,
+            "unreadable",
+            format!("the snapshot cannot be read: {error}"),
+        ),
     }
 }

@@ -56,7 +56,8 @@ impl Restore {
                 let listed = listed?;
                 if !listed.silent.is_empty() {
                     let silent = listed.silent.join(", ");
-                    context.note(&format!("Without the states of {silent}, which did not answer."));
+                    context
+                        .note(&format!("Without the snapshots of {silent}, which did not answer."));
                 }
                 let target = by_time::choose_for(context, &name, &listed, time).await?;
                 return Ok(Self { name, target, listed: Some(listed) });
@@ -72,7 +73,8 @@ impl Restore {
         if id.is_given() && stored.is_none() && !is_kept {
             // The master would accept the order, and the service would wait for an upload.
             let list = context.command(&format!("states {name}"));
-            let message = format!("no board has the state {state} of {name}. `{list}` lists them");
+            let message =
+                format!("no board has the snapshot {state} of {name}. `{list}` lists them");
             return Err(Failure::new(Exit::NotFound, "no-such-state", message));
         }
         Ok(Self { target: Target::listed(listed.as_ref(), id, stored), name, listed })
@@ -111,7 +113,7 @@ impl Restore {
         });
 
         let way_back = way_back(context, std::slice::from_ref(&object)).await;
-        let sentence = format!("{name} runs again from state {state}{of}. {undo}{way_back}");
+        let sentence = format!("{name} runs again from snapshot {state}{of}. {undo}{way_back}");
         Ok(OrderResult { value: Restored { done: "restored", object, state, at }, sentence })
     }
 }
@@ -132,7 +134,7 @@ pub(crate) async fn way_back(context: &Context, services: &[String]) -> String {
             continue;
         };
         text += &format!(
-            " But the restore of {name} at {} had no space for such a copy. The state {state} has those files, and a \
+            " But the restore of {name} at {} had no space for such a copy. The snapshot {state} has those files, and a \
              full disk can remove it{}.",
             at::local(*at),
             context.hint(": `{}` saves them", &format!("export {name} FILE.tar --at {state}"))

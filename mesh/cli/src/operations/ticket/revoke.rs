@@ -125,7 +125,7 @@ fn which_operator(input: &str) -> Outcome<PublicKey> {
     PublicKey::parse(input).ok_or_else(|| {
         not_found(format!(
             "`{input}` is not a key of an operator; `hedgerow why SERVICE` shows the whole key of the \
-             operator who ordered the service"
+             operator who deployed the service"
         ))
     })
 }

@@ -14,7 +14,7 @@ pub(crate) struct MeshArgs {
     /// How long leases last. Use `sd` on a slow or busy computer.
     #[arg(long, value_enum, default_value_t = PresetName::Lan)]
     pub(crate) preset: PresetName,
-    /// The time between two copies of the service's state: 500ms, 1s, ...
+    /// The time between two copies of the service's data: 500ms, 1s, ...
     #[arg(long, default_value = "1s", value_name = "TIME")]
     pub(crate) every: String,
     /// When the service acknowledges a write: when it is on its own disk, or on the standby, too.
@@ -79,7 +79,7 @@ pub(crate) struct TrialArgs {
     /// The number of runs.
     #[arg(long, alias = "kills", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) runs: u32,
-    /// The size of a file that the state has from the beginning, MiB.
+    /// The size of a file that the service has from the beginning, MiB.
     #[arg(long, default_value_t = 0, value_name = "MIB")]
     pub(crate) size: u32,
     #[command(flatten)]

@@ -117,7 +117,7 @@ struct NewImages {
 
 #[derive(Serialize, JsonSchema)]
 struct Restored {
-    /// The state from which the service starts again.
+    /// The snapshot from which the service starts again.
     state: String,
 }
 
@@ -125,14 +125,14 @@ pub(super) fn routes() -> ApiRouter<Context> {
     let orders = [
         ("", delete_with(remove, about("remove", "Remove a service. Its data is set aside"))),
         ("/start", post_with(start, about("start", "Start a stopped service, or run a job now"))),
-        ("/stop", post_with(stop, about("stop", "Stop a service. Its state is kept"))),
+        ("/stop", post_with(stop, about("stop", "Stop a service. Its data is kept"))),
         ("/restart", post_with(restart, about("restart", "Restart a service or one container"))),
         ("/move", post_with(move_to, about("move", "Move a service to another board"))),
         ("/scale", post_with(scale, about("scale", "Change the number of instances"))),
         ("/route", post_with(steer, about("route", "Set the policy or the weights of instances"))),
         ("/rollback", post_with(rollback, about("rollback", "Run an earlier revision again"))),
         ("/pull", post_with(pull, about("pull", "Give a service the newest images for its tags"))),
-        ("/restore", post_with(restore, about("restore", "Start again from an older state"))),
+        ("/restore", post_with(restore, about("restore", "Start again from an older snapshot"))),
         ("/checkpoint", post_with(checkpoint, about("checkpoint", "Make a checkpoint now"))),
     ];
     orders.into_iter().fold(ApiRouter::new(), |all, (end, order)| {

@@ -32,7 +32,7 @@ fn damage_that_the_service_meets_is_repaired_first() {
     until_both_have(&cluster, &content(&live));
     let problems = || cluster.boards[active].status().unwrap()["problems"].to_string();
     until("status reports the repairs", || {
-        problems().contains("pieces: 6, repaired: 6, states lost: 0")
+        problems().contains("pieces: 6, repaired: 6, snapshots lost: 0")
     });
     assert!(!problems().contains("checksum"), "{}", problems());
 }
@@ -55,7 +55,7 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
     cluster.up(standby);
     write(&cluster, active, &format!("until {read}; do sleep 1; done"));
     until("the damage counts once", || {
-        problems(&cluster).contains("pieces: 1, repaired: 1, states lost: 0).")
+        problems(&cluster).contains("pieces: 1, repaired: 1, snapshots lost: 0).")
     });
     assert!(has_equal_twins(&live));
 

@@ -53,7 +53,7 @@ pub(super) fn check_no_damage(site: &Site) {
         assert!(!problems.contains("data-damaged"), "pi-{board} reports damage: {problems}");
 
         let log = site.log(board);
-        let loss = log.lines().find(|line| line.contains("states here cannot be read"));
+        let loss = log.lines().find(|line| line.contains("snapshots here cannot be read"));
         assert!(loss.is_none(), "pi-{board} has lost states: {loss:?}");
     }
 }

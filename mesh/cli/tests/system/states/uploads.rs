@@ -121,7 +121,7 @@ fn a_service_waits_for_a_missing_upload_and_used_uploads_are_removed() {
         orders_after(&founder, |home| drop(fs::rename(home.join(UPLOADS), home.join("hidden"))));
     let with = with(&states);
     let command = runtime.spawn(async move { hiding.restore_revision(&revision, &with).await });
-    until("it waits", || guest.ps()[0]["why"].to_string().contains("waits for the state"));
+    until("it waits", || guest.ps()[0]["why"].to_string().contains("waits for the snapshot"));
     command.abort();
     assert_eq!(starts(&guest, "notes"), before);
     fs::rename(&hidden, &folder).unwrap();

@@ -257,11 +257,11 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
     let (row, board) = new;
     let event = |kind, text| EventLine::now(kind, text, &[("instance", name), ("board", board)]);
     let Some((old, from)) = old else {
-        return vec![event("ordered", format!("{name} was ordered, and placed on {board}"))];
+        return vec![event("ordered", format!("{name} was deployed, and placed on {board}"))];
     };
     let mut events = Vec::new();
     if row.spec != old.spec {
-        events.push(event("changed", format!("{name} was ordered in another version")));
+        events.push(event("changed", format!("{name} was deployed in another version")));
     }
     match (old.retiring, row.retiring) {
         (false, true) if !row.removing => {
@@ -288,8 +288,8 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
 /// A state from elsewhere gets a random name, which would tell the operator nothing.
 fn restored(name: &str, base: CheckpointId) -> String {
     match base.is_given() {
-        true => format!("{name} went back to a state from a backup, an update or another board"),
-        false => format!("{name} began again from its state {}.{}", base.epoch.0, base.seq),
+        true => format!("{name} went back to a snapshot from a backup, an update or another board"),
+        false => format!("{name} began again from its snapshot {}.{}", base.epoch.0, base.seq),
     }
 }
 

@@ -127,7 +127,7 @@ impl Client {
             it.aged_at += elapsed;
             it.due = now + AGE_INTERVAL;
             if let Err(error) = self.maintain(&instance, situation, elapsed).await {
-                tracing::debug!(%instance, error.message, "its states from before updates are not complete here");
+                tracing::debug!(%instance, error.message, "its snapshots from before updates are not complete here");
                 (it.due, it.delay) = (now + it.delay, (2 * it.delay).min(AGE_INTERVAL));
             }
         }
@@ -185,7 +185,7 @@ impl Client {
             let which = Which { state: Some(id), by_bulk: true, ..Which::default() };
             match self.open_state(from, &instance.to_string(), Verb::GetUpload, &which).await {
                 Ok(Some(reader)) => self.copy_manifest(queue, &reader, id).await?,
-                Ok(None) => return Err(failed("the state is gone")),
+                Ok(None) => return Err(failed("the snapshot is gone")),
                 Err(error) if error.code == BY_BULK => {
                     self.fetch_by_bulk(instance, id, from.0).await.map(drop)?
                 }
@@ -210,7 +210,7 @@ impl Client {
             })
         });
         if !fits.await.map_err(failed)? {
-            return Err(failed("the disk has no space for the state"));
+            return Err(failed("the disk has no space for the snapshot"));
         }
         download(queue, reader, id).await.map(drop)
     }

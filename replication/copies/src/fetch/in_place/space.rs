@@ -41,7 +41,7 @@ pub(super) fn fold_without_undo(
 ) -> Result<(), FetchError> {
     if lacks_since(worker).is_none() && worker.storage.drop_default_history()? {
         note_lack(worker);
-        return Err(FetchError::Repaired("older states here give up their space".to_owned()));
+        return Err(FetchError::Repaired("older snapshots here give up their space".to_owned()));
     }
     let mut older = worker.storage.in_place().kept_ids()?;
     let folded = worker.storage.volume()?.fold_and_keep_only(target, id);
@@ -108,7 +108,7 @@ pub(super) fn reclaim_space(worker: &mut StoreWorker, demand: Demand) -> Result<
     // Whether the fold needs further space depends on the file system and on the files.
     let (least, most) = (staged_bytes(demand) + RESERVE_BYTES / 2, needed_bytes(demand));
     if worker.storage.reclaim_space(least)? || worker.storage.reclaim_space(most)? {
-        return Err(FetchError::Repaired("older states have given up their space".to_owned()));
+        return Err(FetchError::Repaired("older snapshots have given up their space".to_owned()));
     }
     Ok(())
 }

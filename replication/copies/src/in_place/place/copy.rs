@@ -114,5 +114,5 @@ impl InPlace<'_> {
 }
 
 fn missing() -> Error {
-    Error::damaged("a part of a state is missing")
+    Error::damaged("a part of a snapshot is missing")
 }

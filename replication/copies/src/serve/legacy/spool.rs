@@ -60,7 +60,7 @@ impl Packed {
         match pack(ancestor) {
             // The ancestor is damaged here. The wanted state may still be good.
             Err(TransferError::Store(error)) if ancestor.is_some() && error.is_loss() => {
-                tracing::warn!(%error, "a delta cannot be made: sending the whole state");
+                tracing::warn!(%error, "a delta cannot be made: sending the whole snapshot");
                 Ok(pack(None)?)
             }
             other => Ok(other?),

@@ -43,7 +43,7 @@ impl StoreWorker {
         let keeps_store =
             self.unpack_last_copies(&mut unsaved_copy).is_err() || self.has_older_states();
         if keeps_store && let Err(error) = self.storage.in_place().catch_up() {
-            tracing::warn!(instance = %self.site.instance, %error, "its older states may be incomplete");
+            tracing::warn!(instance = %self.site.instance, %error, "its older snapshots may be incomplete");
         }
 
         let store = keeps_store.then(|| self.why_store(unsaved_copy));

@@ -255,7 +255,7 @@ impl StoreWorker {
         let state = UndoState { id, version, revision: None, epoch, at, age_s: 0, is_empty: false };
         self.storage.change_undo_list(|list| list.before_takeovers.push(state))?;
         why.about =
-            format!("no files, because their copy did not fit: the state {} has them", ckpt(id));
+            format!("no files, because their copy did not fit: the snapshot {} has them", ckpt(id));
         why.kept_state = Some(id);
         let make =
             |to: &Path| Folder::open(to.parent().unwrap_or(to))?.create_folder("files", 0o700);
@@ -300,5 +300,5 @@ impl StoreWorker {
 }
 
 fn only_differing(from: CheckpointId) -> String {
-    format!(" (only the files that differ from state {})", ckpt(from))
+    format!(" (only the files that differ from snapshot {})", ckpt(from))
 }

@@ -68,7 +68,7 @@ fn report() -> String {
     );
     format!(
         r#"name = "report"
-about = "A job that counts its runs in its state"
+about = "A job that counts its runs in its data"
 command = ["sh", "-c", {script:?}]
 state = "state"
 schedule = "*/20 * * * * *"
