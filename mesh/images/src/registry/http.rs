@@ -3,10 +3,13 @@
 //! The clients on crates.io read manifests, tokens and errors without a size limit. This client has limits.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http_auth::ChallengeParser;
-use reqwest::header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, WWW_AUTHENTICATE};
+use httpdate::parse_http_date;
+use reqwest::header::{
+    ACCEPT, AUTHORIZATION, DATE, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Proxy, Request, RequestBuilder, Response, StatusCode, Url};
 use rustls::ClientConfig;
@@ -23,6 +26,12 @@ const ERROR_BYTES_MAX: u64 = 16 * 1024;
 const ERROR_CHARS_MAX: usize = 300;
 /// This many redirects of one request are followed.
 const REDIRECTS_MAX: usize = 10;
+/// One request is repeated this often if the registry asks us to wait.
+const WAITS_MAX: usize = 5;
+/// All waits of one request together take at most this time. It is a part of [`super::MANIFEST_TIME_MAX`].
+const WAIT_TIME_MAX: Duration = Duration::from_secs(30);
+/// The wait after a 429 that names no time.
+const USUAL_WAIT: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The accepted media types of manifests, which all registries support.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
@@ -197,13 +206,43 @@ impl Challenge {
     }
 }
 
-/// Sends a request without a body, and follows redirects. Only the original scheme, host and port get the credentials.
+/// Sends a request without a body, and follows redirects and requests to wait.
+async fn follow(request: RequestBuilder) -> Result<Response, HttpError> {
+    let (client, request) = request.build_split();
+    let (request, mut time_left) = (request?, WAIT_TIME_MAX);
+    for _ in 0..WAITS_MAX {
+        let answer = follow_redirects(&client, &request).await?;
+        let is_limited = answer.status() == StatusCode::TOO_MANY_REQUESTS;
+        let wait = asked_wait(&answer).or(is_limited.then_some(USUAL_WAIT));
+        let Some(wait) = wait.filter(|wait| *wait <= time_left) else { return Ok(answer) };
+
+        drop(answer);
+        tracing::debug!(?wait, "the registry is busy");
+        tokio::time::sleep(wait).await;
+        time_left -= wait;
+    }
+    follow_redirects(&client, &request).await
+}
+
+/// The time in the `Retry-After` of a busy registry, which is a number of seconds or a date (RFC 9110, section 10.2.3).
+fn asked_wait(answer: &Response) -> Option<Duration> {
+    let is_busy = matches!(answer.status().as_u16(), 429 | 503);
+    let text = answer.headers().get(RETRY_AFTER).filter(|_| is_busy)?.to_str().ok()?;
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+
+    // The clock of a board may be wrong, so the date is compared with that of the answer.
+    let sent = answer.headers().get(DATE).and_then(|date| date.to_str().ok());
+    let now = sent.and_then(|date| parse_http_date(date).ok()).unwrap_or_else(SystemTime::now);
+    Some(parse_http_date(text).ok()?.duration_since(now).unwrap_or_default())
+}
+
+/// Only the original scheme, host and port get the credentials.
 ///
 /// `reqwest` compares each hop only with the previous hop, so `reqwest` would send the credentials when another host
 /// redirects to itself.
-async fn follow(request: RequestBuilder) -> Result<Response, HttpError> {
-    let (client, first) = request.build_split();
-    let first = first?;
+async fn follow_redirects(client: &Client, first: &Request) -> Result<Response, HttpError> {
     let (mut url, mut redirects) = (first.url().clone(), 0);
     loop {
         let mut request = Request::new(first.method().clone(), url.clone());
@@ -258,6 +297,7 @@ async fn successful(answer: Response) -> Result<Response, HttpError> {
     if status.is_success() {
         return Ok(answer);
     }
+    let wait = asked_wait(&answer);
     // Without the body, the status still says what is wrong.
     let bytes = body(answer, ERROR_BYTES_MAX).await.unwrap_or_default();
     let envelope = serde_json::from_slice::<Envelope>(&bytes).ok();
@@ -272,7 +312,12 @@ async fn successful(answer: Response) -> Result<Response, HttpError> {
         _ => {
             let text =
                 if code.is_empty() { String::from_utf8_lossy(&bytes) } else { message.into() };
-            HttpError::Status(status, text.trim().chars().take(ERROR_CHARS_MAX).collect())
+            let mut text: String = text.trim().chars().take(ERROR_CHARS_MAX).collect();
+            if let Some(wait) = wait {
+                let separator = if text.is_empty() { "" } else { "; " };
+                text += &format!("{separator}it asks for a pause of {} s", wait.as_secs());
+            }
+            HttpError::Status(status, text)
         }
     })
 }

@@ -112,7 +112,8 @@ fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Re
     };
     let challenge = format!(r#"Bearer realm="http://{own}/token",service="test""#);
     let head = format!("HTTP/1.1 {status} X\r\nconnection: close\r\nwww-authenticate: {challenge}");
-    write!(connection, "{head}\r\n\r\n")?;
+    let wait = if status == 429 { "retry-after: 3600\r\n" } else { "" };
+    write!(connection, "{head}\r\n{wait}\r\n")?;
     match body {
         _ if request.starts_with("HEAD") => Ok(()),
         Some(body) => connection.write_all(body.as_bytes()),
@@ -141,10 +142,56 @@ fn tokens_are_renewed_and_no_answer_is_read_without_end() {
         ("endless-manifest", "is too large"),
         ("endless-error", "500 Internal Server Error"),
         ("no-tokens", "now: down (503 Service Unavailable)"),
-        ("busy", "slow down (429 Too Many Requests)"),
+        ("busy", "slow down; it asks for a pause of 3600 s (429 Too Many Requests)"),
     ] {
         let error = resolve(&format!("{address}/{name}:1")).unwrap_err().to_string();
         assert!(error.contains(expected), "{name}: {error}");
     }
     assert_eq!(resolve(&format!("{address}/good:1")).unwrap(), common::digest(b"{}"));
+}
+
+/// A registry that sends these heads before each good answer. Returns the name of an image there.
+fn busy_registry(heads: &'static [&'static str]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let name = format!("{}/test:1", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let mut heads = heads.iter().chain(&["200 OK"]).cycle();
+        for connection in listener.incoming().map(Result::unwrap) {
+            let (mut reader, mut request) = (BufReader::new(&connection), String::new());
+            // The client tries TLS first.
+            if !reader.fill_buf().unwrap().first().is_some_and(u8::is_ascii_uppercase) {
+                continue;
+            }
+            while reader.read_line(&mut request).unwrap() > 2 {}
+            let (head, digest) = (heads.next().unwrap(), common::digest(b"{}"));
+            let rest = format!("connection: close\r\ndocker-content-digest: {digest}");
+            (&connection)
+                .write_all(format!("HTTP/1.1 {head}\r\n{rest}\r\n\r\n").as_bytes())
+                .unwrap();
+        }
+    });
+    name
+}
+
+#[test]
+fn a_request_to_wait_is_followed_up_to_a_limit() {
+    let home = temp_dir();
+    if !in_own_process(home.path()) {
+        return;
+    }
+    let patient = busy_registry(&[
+        "429 Busy\r\nretry-after: 1",
+        "429 Busy",
+        "503 Busy\r\ndate: Fri, 01 Jan 2100 00:00:00 GMT\r\nretry-after: Fri, 01 Jan 2100 00:00:00 GMT",
+    ]);
+    assert_eq!(resolve(&patient).unwrap(), common::digest(b"{}"));
+
+    for (heads, expected) in [
+        (&["429 Busy\r\nretry-after: 3600"][..], "it asks for a pause of 3600 s (429"),
+        (&["429 Busy\r\nretry-after: 0"; 6], "429 Too Many Requests"),
+        (&["503 Down"], "503 Service Unavailable"),
+    ] {
+        let error = resolve(&busy_registry(heads)).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }
