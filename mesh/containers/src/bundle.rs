@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use hedgerow_core::service::containers::{Container, Propagation, Source};
+use hedgerow_sys::overlay;
 use oci_spec::OciSpecError;
 use oci_spec::runtime::{
     Capabilities, Capability, Linux, LinuxCapabilities, LinuxCpuBuilder, LinuxMemoryBuilder,
@@ -139,7 +140,8 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Spec,
 fn process(planned: &Planned, env: &Environment<'_>) -> Result<Process, SetupError> {
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
-    let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
+    let image = overlay::open(&planned.root)?;
+    let user = User::find(&image.proc_path(), user.map_or("", String::as_str), &container.groups)?;
     let argv = planned.argv();
     if argv.is_empty() {
         return Err(SetupError::NoProgram);
@@ -411,7 +413,7 @@ mod tests {
             env: vec!["A=image".to_owned(), "B=image".to_owned()],
             ..Defaults::default()
         };
-        Planned { container, root: PathBuf::from("/nowhere"), image }
+        Planned { container, root: PathBuf::from(env!("CARGO_MANIFEST_DIR")), image }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::overlay;
 
 use super::bundle;
 use super::error::{InContainer, SetupError};
@@ -27,7 +28,8 @@ pub fn startable(planned: &Planned, has_layer: bool) -> Result<(), NotStartable>
 fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
-    let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
+    let image = overlay::open(&planned.root)?.into_root();
+    let user = User::find(&image.proc_path(), user.map_or("", String::as_str), &container.groups)?;
     let program = planned.argv().into_iter().next().ok_or(SetupError::NoProgram)?;
     let environment = bundle::environment(planned, &user);
     let path = environment.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
@@ -35,7 +37,6 @@ fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     let working = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
     let working = Path::new("/").join(working.map_or("", String::as_str));
 
-    let image = Folder::open_root(&planned.root)?;
     let mounted = planned.mounts().into_iter();
     let mounted: Vec<PathBuf> = mounted.filter_map(|it| real(&image, it.target.as_ref())).collect();
     let may_be_program = |folder: &str| {

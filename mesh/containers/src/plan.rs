@@ -49,7 +49,7 @@ pub struct Plan {
 pub struct Planned {
     /// The container as the order defines it.
     pub container: Container,
-    /// The unpacked image.
+    /// The unpacked image: a folder, or a list of layers. [`hedgerow_sys::overlay`] opens and mounts both.
     pub root: PathBuf,
     /// What the image sets where the order has no value.
     pub image: Defaults,

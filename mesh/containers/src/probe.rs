@@ -10,11 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io, thread};
 
 use hedgerow_shim::cgroup::PREFIX;
-use hedgerow_shim::overlay;
-use hedgerow_sys::clock;
+use hedgerow_sys::{clock, overlay};
 use rustix::fs::{StatVfsMountFlags, statvfs};
-use rustix::mount::{MountPropagationFlags, mount_change};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::json;
 
 use super::memory::probe::installed;
@@ -91,7 +88,7 @@ fn run_container(folder: &Path) -> Result<(), CannotStart> {
     fs::write(lower.join("init"), init::PROGRAM)?;
     fs::set_permissions(lower.join("init"), fs::Permissions::from_mode(0o755))?;
 
-    enter_private_mounts()?;
+    overlay::enter_private_mounts()?;
     overlay::mount(&lower, &upper, &work, &root)?;
     if init::PROGRAM.is_empty() || installed("timeout").is_none() {
         return Ok(());
@@ -112,16 +109,6 @@ fn run_container(folder: &Path) -> Result<(), CannotStart> {
         Some(message) if message.contains("cgroup") => Ok(()),
         message => Err(CannotStart::Runc(message.unwrap_or_else(|| status.to_string()))),
     }
-}
-
-/// Gives this thread, and the programs that it starts, mounts that nobody else sees.
-fn enter_private_mounts() -> io::Result<()> {
-    #[expect(unsafe_code, reason = "rustix cannot know that no descriptors are changed")]
-    // SAFETY: a mount namespace changes no file descriptor.
-    unsafe {
-        unshare_unsafe(UnshareFlags::NEWNS | UnshareFlags::FS)?;
-    }
-    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
 }
 
 fn description(name: &str) -> String {

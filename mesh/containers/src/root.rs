@@ -6,8 +6,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::VOLUMES;
-use hedgerow_shim::overlay;
 use hedgerow_sys::beneath::{Folder, Refused};
+use hedgerow_sys::overlay;
 
 use super::error::SetupError;
 use super::init;
@@ -71,7 +71,8 @@ pub(super) fn mount(
         None => SetupError::Layer(source),
     })?;
     // The overlay's root has the mode of `upper`, so `upper` gets the mode of the image's root.
-    upper.set_mode("", Folder::open(&planned.root)?.status("")?.mode)?;
+    let top = overlay::layers(&planned.root)?.remove(0);
+    upper.set_mode("", Folder::open(top)?.status("")?.mode)?;
     Ok(overlay::mount(&planned.root, &upper.proc_path(), &work.proc_path(), &path(bundle))?)
 }
 

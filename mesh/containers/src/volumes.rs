@@ -10,6 +10,7 @@ use std::process::Command;
 
 use hedgerow_core::service::containers::{Mount, Source, VOLUMES};
 use hedgerow_sys::beneath::{Folder, Kind, Pinned, Refused};
+use hedgerow_sys::overlay;
 
 use super::error::SetupError;
 use super::plan::{Plan, Planned};
@@ -80,7 +81,8 @@ impl Volumes {
     fn create_volume(&self, plan: &Plan, name: &str) -> io::Result<()> {
         self.folder.remove_tree(NEW)?;
         let new = self.folder.make_folders(NEW, 0o755)?;
-        for template in plan.containers.iter().flat_map(|planned| templates(planned, name)) {
+        let templates = plan.containers.iter().map(|planned| templates(planned, name));
+        for template in templates.collect::<io::Result<Vec<_>>>()?.into_iter().flatten() {
             copy(&template, &new)?;
             if new.list()?.next().is_some() {
                 // A sync of the file server's mount would wait for a standby. Its disk is that of the folder above.
@@ -118,14 +120,17 @@ impl Volumes {
 }
 
 /// The folders of a container's image that can initialize this volume.
-fn templates(planned: &Planned, volume: &str) -> Vec<Folder> {
+fn templates(planned: &Planned, volume: &str) -> io::Result<Vec<Folder>> {
     let no_copy = planned.container.options().no_copy;
     let initializes = |mount: &Mount| {
         matches!(&mount.source, Source::Volume(name) if name == volume)
             && !no_copy.contains(&mount.target)
     };
-    let open = |mount: Mount| Folder::open_root(&planned.root)?.folder(mount.target);
-    planned.mounts().into_iter().filter(initializes).flat_map(open).collect()
+    let mut folders = Vec::new();
+    for mount in planned.mounts().into_iter().filter(initializes) {
+        folders.extend(overlay::open(&planned.root)?.into_root().folder(mount.target));
+    }
+    Ok(folders)
 }
 
 /// `cp -a` follows no link, and opens no pipe and no device.

@@ -29,6 +29,9 @@ pub mod mounts;
 pub mod os;
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
+pub mod overlay;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
 pub mod page_cache;
 #[doc(hidden)]
 pub mod places;

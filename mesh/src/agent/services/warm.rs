@@ -15,6 +15,7 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::wire::WIRE_HOT_BLOCKS;
 use hedgerow_images::hot::HotBlocks;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::overlay;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::data::on_thread;
@@ -156,7 +157,7 @@ impl Client {
         let (images, digests) = (self.images().ok()?, digests.to_vec());
         let done = on_thread(move || {
             let root =
-                |digest: String| Some((Folder::open(images.root_of(&digest)?).ok()?, digest));
+                |digest: String| Some((overlay::open(&images.root_of(&digest)?).ok()?, digest));
             let roots = digests.into_iter().filter_map(root).map(|(root, digest)| (digest, root));
             let roots = roots.collect();
             // The images must be free for the next agent in this process.
