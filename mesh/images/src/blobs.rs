@@ -116,8 +116,7 @@ impl BlobStore {
         for entry in fs::read_dir(&self.folder)? {
             let entry = entry?;
             let path = entry.path();
-            let hex = path.file_stem().unwrap_or_default().to_string_lossy();
-            if let Ok(digest) = Digest::parse(&format!("sha256:{hex}")) {
+            if let Some(digest) = path.file_stem().and_then(Digest::of_file_name) {
                 list.push((path, digest, entry.metadata()?));
             }
         }

@@ -1,5 +1,6 @@
 //! The digest by which everything in an image is named.
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::io::{self, Read};
 
@@ -23,6 +24,15 @@ impl Digest {
             }
             _ => Err(ImageError::Digest(text.to_owned())),
         }
+    }
+
+    /// Reads the name of a file, which has only the digits.
+    pub(crate) fn of_file_name(name: &OsStr) -> Option<Digest> {
+        Digest::parse(&format!("sha256:{}", name.display())).ok()
+    }
+
+    pub(crate) fn of_text(text: &str) -> Digest {
+        Digest { hex: HEXLOWER.encode(&Sha256::digest(text)) }
     }
 
     /// The digits, which are safe as a file name.

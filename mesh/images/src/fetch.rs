@@ -1,11 +1,12 @@
 //! Fetches the blobs of an image, and unpacks them.
 
 use std::cell::{OnceCell, RefCell};
-use std::fs;
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+use hedgerow_sys::overlay;
+use rustix::io::Errno;
 
 use crate::blobs::{self, Blobs};
 use crate::busy::{Claim, lock};
@@ -13,9 +14,9 @@ use crate::digest::{self, Digest, Hashed};
 use crate::free_space::FreeSpace;
 use crate::recipe::{Blob, Recipe};
 use crate::registry::{Registry, Sources};
-use crate::store::{Access, Folder, Image};
+use crate::store::{Access, Folder, Image, ROOT, ROOTS, create_root};
 use crate::unpack::Unpacker;
-use crate::{ImageError, compression};
+use crate::{ImageError, compression, layers};
 
 /// The progress of a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,25 +73,30 @@ impl<'a> Fetch<'a> {
         let recipe = self.recipe(digest)?;
         let working = self.claim(&recipe.manifest);
         let _working = lock(&working);
-        if !self.folder.root(&recipe.manifest).exists() {
-            self.folder.refusals.check(&recipe.manifest)?;
-            self.layers(&recipe)?;
-            let began = Instant::now();
-            // No backoff applies if a corrupt layer was deleted, because the next attempt downloads that layer again.
-            let is_intact =
-                || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
-            self.unpack(&recipe).inspect_err(|error| {
-                if is_intact() {
-                    self.folder.refusals.record(&recipe.manifest, error, began.elapsed());
-                }
-            })?;
+        if let Some(root) = self.folder.root_of(&recipe, self.access) {
+            return Ok(Image::new(root, digest, recipe));
         }
-        Ok(self.folder.image(digest, recipe))
+
+        self.folder.refusals.check(&recipe.manifest)?;
+        // Other boards and backups need all blobs, also those of layers that another image has unpacked.
+        self.layers(&recipe)?;
+        let began = Instant::now();
+        // No backoff applies if a corrupt layer was deleted, because the next attempt downloads that layer again.
+        let is_intact = || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
+        let root = self.unpack(&recipe).inspect_err(|error| {
+            if is_intact() {
+                self.folder.refusals.record(&recipe.manifest, error, began.elapsed());
+            }
+        })?;
+        let of = recipe.layers.len();
+        (self.progress)(Progress::Unpacking { layers: of, of });
+        Ok(Image::new(root, digest, recipe))
     }
 
     pub(crate) fn load(&self, digest: &Digest) -> Result<(), ImageError> {
         let recipe = self.recipe(digest)?;
-        if self.folder.root(&recipe.manifest).exists() { Ok(()) } else { self.layers(&recipe) }
+        let is_unpacked = self.folder.root_of(&recipe, self.access).is_some();
+        if is_unpacked { Ok(()) } else { self.layers(&recipe) }
     }
 
     /// Unpacks a blob that [`crate::files`] has made. No registry has such a blob.
@@ -219,46 +225,83 @@ impl<'a> Fetch<'a> {
         if let Some(sources) = self.sources.get() {
             return Ok(sources);
         }
-        let Access { logins, registries } = self.access;
+        let Access { logins, registries, .. } = self.access;
         let sources = Sources::of(self.name, registries()?, logins.clone())?;
         Ok(self.sources.get_or_init(|| sources))
     }
 
-    fn unpack(&self, recipe: &Recipe) -> Result<(), ImageError> {
+    /// Returns the [`Image::root`].
+    fn unpack(&self, recipe: &Recipe) -> Result<PathBuf, ImageError> {
+        let fits_overlay = (1..=overlay::LAYERS_MAX).contains(&recipe.layers.len());
+        if !self.access.shares_layers || !fits_overlay {
+            return self.unpack_whole(recipe);
+        }
+
+        let apply = |number, unpacker: &mut Unpacker| self.apply(recipe, number, unpacker);
+        let error = match layers::unpack(self.folder, recipe, &apply) {
+            Ok(list) => return Ok(list),
+            Err(error) => error,
+        };
+        // The lower layers of an image that does not fit must not keep the disk full. The next clean-up tries again.
+        let _ = self.folder.remove_unused_layers();
+
+        // Some disks refuse the overlay itself, and others only its way of recording a removed file.
+        if !matches!(&error, ImageError::Disk { source, .. } if !is_shortage(source)) {
+            return Err(error);
+        }
+        tracing::warn!(image = self.name, %error, "the image cannot share its layers, and gets a folder of its own");
+        self.unpack_whole(recipe)
+    }
+
+    /// Unpacks all layers into one folder.
+    fn unpack_whole(&self, recipe: &Recipe) -> Result<PathBuf, ImageError> {
         let temporary = self.folder.temporary();
-        let root = temporary.0.join("root");
-        // Every user in a container needs access to the root folder.
-        let open_to_all = fs::Permissions::from_mode(0o755);
-        let created =
-            fs::create_dir_all(&root).and_then(|()| fs::set_permissions(&root, open_to_all));
-        created.map_err(ImageError::disk("create", &root))?;
+        let root = create_root(&temporary.0)?;
         // Unpacked layers are larger than packed ones.
         let packed = recipe.layers.iter().map(|(blob, _)| blob.size).sum();
         let mut unpacker = Unpacker::new(&root, FreeSpace::of(&self.folder.path, packed)?)?;
-        let of = recipe.layers.len();
-        for (layers, (blob, plain)) in recipe.layers.iter().enumerate() {
-            (self.progress)(Progress::Unpacking { layers, of });
-            let what = format!("the layer {}", blob.digest);
-            let packed = self.folder.blobs.open(&blob.digest)?;
-            let layer = compression::plain(packed).map_err(ImageError::damaged(&what))?;
-            let mut layer = Hashed::new(layer);
-            let unpacked = unpacker.layer(&what, &mut layer);
-            let damaged = matches!(unpacked, Err(ImageError::Damaged { .. }));
-            if damaged || (unpacked.is_ok() && layer.digest() != *plain) {
-                // Another download helps only if the layer was corrupted on the disk after its download.
-                let actual = digest::of(self.folder.blobs.open(&blob.digest)?);
-                if !actual.is_ok_and(|actual| actual == blob.digest) {
-                    self.folder.blobs.remove(&blob.digest);
-                }
-                unpacked?;
-                return Err(ImageError::Damaged {
-                    what,
-                    cause: "its content has another digest".into(),
-                });
+        for number in 0..recipe.layers.len() {
+            self.apply(recipe, number, &mut unpacker)?;
+        }
+
+        let place = self.folder.place(ROOTS, &recipe.manifest);
+        self.folder.add(&place, temporary, unpacker.bytes())?;
+        Ok(place.join(ROOT))
+    }
+
+    /// Applies one layer of an image, and checks its digest.
+    fn apply(
+        &self,
+        recipe: &Recipe,
+        number: usize,
+        unpacker: &mut Unpacker,
+    ) -> Result<(), ImageError> {
+        (self.progress)(Progress::Unpacking { layers: number, of: recipe.layers.len() });
+        let (blob, plain) = &recipe.layers[number];
+        let what = format!("the layer {}", blob.digest);
+        let packed = self.folder.blobs.open(&blob.digest)?;
+        let layer = compression::plain(packed).map_err(ImageError::damaged(&what))?;
+        let mut layer = Hashed::new(layer);
+        let unpacked = unpacker.layer(&what, &mut layer);
+        let damaged = matches!(unpacked, Err(ImageError::Damaged { .. }));
+        if damaged || (unpacked.is_ok() && layer.digest() != *plain) {
+            // Another download helps only if the layer was corrupted on the disk after its download.
+            let actual = digest::of(self.folder.blobs.open(&blob.digest)?);
+            if !actual.is_ok_and(|actual| actual == blob.digest) {
+                self.folder.blobs.remove(&blob.digest);
             }
             unpacked?;
+            return Err(ImageError::Damaged {
+                what,
+                cause: "its content has another digest".into(),
+            });
         }
-        (self.progress)(Progress::Unpacking { layers: of, of });
-        self.folder.add_root(&recipe.manifest, temporary, unpacker.bytes())
+        unpacked
     }
+}
+
+/// Whether the board lacks memory, threads or open files. That passes, so the image can share its layers later.
+fn is_shortage(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::NOMEM | Errno::AGAIN | Errno::MFILE | Errno::NFILE))
 }

@@ -38,7 +38,8 @@ impl FreeSpace {
         Ok(free_space)
     }
 
-    fn measure(&self, bytes: u64) -> Result<(), ImageError> {
+    /// Fails if the disk has no space for `bytes` more.
+    pub(crate) fn measure(&self, bytes: u64) -> Result<(), ImageError> {
         let disk = rustix::fs::statvfs(&self.folder)
             .map_err(ImageError::disk("measure the free space of", &self.folder))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -56,6 +57,18 @@ impl FreeSpace {
         from: &mut impl Read,
         to: &mut File,
     ) -> Result<u64, ImageError> {
+        self.copy_through(what, from, to, to)
+    }
+
+    /// As [`FreeSpace::copy`], for a file in an overlay. `on_disk` is the same file in the upper folder. [`WriteBehind`]
+    /// needs that one, because an overlay does not pass `sync_file_range` on.
+    pub(crate) fn copy_through(
+        &mut self,
+        what: &str,
+        from: &mut impl Read,
+        mut to: &File,
+        on_disk: &File,
+    ) -> Result<u64, ImageError> {
         let mut buffer = vec![0; 64 * 1024];
         let mut bytes = 0;
         loop {
@@ -66,7 +79,7 @@ impl FreeSpace {
                 Err(error) => return Err(ImageError::damaged(what)(error)),
             };
             to.write_all(&buffer[..read])
-                .and_then(|()| self.write_behind.after_append(&*to, bytes..bytes + read as u64))
+                .and_then(|()| self.write_behind.after_append(on_disk, bytes..bytes + read as u64))
                 .map_err(ImageError::disk("write into", &self.folder))?;
             bytes += read as u64;
             self.unmeasured += read as u64;
@@ -78,7 +91,7 @@ impl FreeSpace {
         self.unwritten += bytes.min(TAIL_BYTES);
         if self.unwritten >= UNWRITTEN_BYTES_MAX {
             self.unwritten = 0;
-            rustix::fs::syncfs(to).map_err(ImageError::disk("write into", &self.folder))?;
+            rustix::fs::syncfs(on_disk).map_err(ImageError::disk("write into", &self.folder))?;
         }
         Ok(bytes)
     }

@@ -1,7 +1,8 @@
 //! The container images of a board.
 //!
-//! An image comes from a registry, from an archive or from another board. It is unpacked once into one folder, which containers
-//! share as their read-only root. Its compressed blobs stay, too, so that other boards can get them from here, until the space is
+//! An image comes from a registry, from an archive or from another board. It is unpacked once, and containers share the result as
+//! their read-only root. [`Store::fetch`] unpacks it into one folder. The agent keeps a folder for each layer instead, so that
+//! images share their layers. The compressed blobs stay, too, so that other boards can get them from here, until the space is
 //! needed.
 //!
 //! The initial files of a volume are also transferred between boards as a blob, or as a stream if they are large.
@@ -24,6 +25,7 @@ pub mod fuzz;
 mod health;
 #[doc(hidden)]
 pub mod hot;
+mod layers;
 mod recipe;
 mod refusals;
 mod registry;

@@ -1,13 +1,17 @@
 //! The folder with the images of a board.
 //!
 //! - `blobs/DIGEST`: the image blobs, as registries serve them.
-//! - `roots/DIGEST/root`: an unpacked image, by the digest of its manifest. The folder gets this name when its content
-//!   is complete and synced.
+//! - `roots/DIGEST/root`: an image that is unpacked into one folder, by the digest of its manifest.
+//! - `layers/ID/root`: an unpacked layer, which images share.
+//! - `layered/DIGEST/root`: the list of the layers of an image. A layer stays as long as a list names it.
 //! - `work`: temporary files, which are removed at a restart.
+//!
+//! A folder in `roots`, `layers` or `layered` gets its name when its content is complete and synced.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::os::unix::fs::DirBuilderExt;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,9 +26,17 @@ use crate::busy::Busy;
 use crate::digest::Digest;
 use crate::fetch::{Fetch, Progress};
 use crate::files::{self, Packed};
+use crate::layers::{self, LAYERED, LAYERS};
 use crate::recipe::{Blob, Recipe};
 use crate::refusals::Refusals;
 use crate::{HealthCheck, ImageError, Logins, Registries, blobs, tree};
+
+/// The folder of the store with the images that are unpacked into one folder each.
+pub(crate) const ROOTS: &str = "roots";
+/// The name of the files of an image or a layer, in its folder.
+pub(crate) const ROOT: &str = "root";
+/// The file beside [`ROOT`] with the size of these files.
+const BYTES: &str = "bytes";
 
 /// The images of one board. Clones share them. All methods block: call them from a thread that may block.
 #[derive(Clone)]
@@ -33,11 +45,12 @@ pub struct Store {
     access: Access,
 }
 
-/// The credentials and registry settings for downloads.
+/// How images are downloaded and unpacked.
 #[derive(Clone)]
 pub(crate) struct Access {
     pub(crate) logins: Logins,
     pub(crate) registries: Arc<ReadRegistries>,
+    pub(crate) shares_layers: bool,
 }
 
 type ReadRegistries = dyn Fn() -> Result<Registries, ImageError> + Send + Sync + RefUnwindSafe;
@@ -53,6 +66,17 @@ pub struct Image {
     pub health: Option<HealthCheck>,
     /// The digest by which the image was requested.
     pub digest: String,
+}
+
+impl Image {
+    pub(crate) fn new(root: PathBuf, digest: &Digest, recipe: Recipe) -> Image {
+        Image {
+            root,
+            config: recipe.configuration,
+            health: recipe.health,
+            digest: digest.to_string(),
+        }
+    }
 }
 
 /// What [`Store::keep_only`] removed.
@@ -71,7 +95,7 @@ impl Store {
     /// The folder cannot be written, or another process has it open.
     pub fn open(folder: &Path) -> Result<Store, ImageError> {
         let registries = Arc::new(|| Ok(Registries::default()));
-        let access = Access { logins: Logins::new(), registries };
+        let access = Access { logins: Logins::new(), registries, shares_layers: false };
         Folder::open(folder).map(|folder| Store { folder: Arc::new(folder), access })
     }
 
@@ -92,13 +116,23 @@ impl Store {
         Store { folder: self.folder.clone(), access }
     }
 
+    /// The same images, but new ones share their unpacked layers where the board allows that. [`Image::root`] may then be
+    /// a list of layers, so only [`hedgerow_sys::overlay`] can open or mount it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_shared_layers(&self) -> Store {
+        let access = Access { shares_layers: true, ..self.access.clone() };
+        Store { folder: self.folder.clone(), access }
+    }
+
     /// The image with this digest, if it is unpacked here. The digest is that of its manifest, or of the index that has a
     /// manifest for each processor.
     #[must_use]
     pub fn get(&self, digest: &str) -> Option<Image> {
         let digest = Digest::parse(digest).ok()?;
         let recipe = self.folder.recipe(&digest)?;
-        self.folder.root(&recipe.manifest).exists().then(|| self.folder.image(&digest, recipe))
+        let root = self.folder.root_of(&recipe, &self.access)?;
+        Some(Image::new(root, &digest, recipe))
     }
 
     /// Fetches and unpacks the image. Each blob comes from this board, else from `others`, else from the registry in
@@ -257,8 +291,12 @@ impl Folder {
             result => result.map_err(ImageError::disk("lock", path))?,
         }
         let work = path.join("work");
-        for folder in [&work, &path.join("blobs"), &path.join("roots")] {
-            fs::create_dir_all(folder).map_err(ImageError::disk("create", folder))?;
+        for folder in ["work", "blobs", ROOTS].map(|name| path.join(name)) {
+            fs::create_dir_all(&folder).map_err(ImageError::disk("create", &folder))?;
+        }
+        // The images of an earlier release must also start on a full disk, which has no room for these folders.
+        for name in [LAYERS, LAYERED] {
+            let _ = fs::create_dir(path.join(name));
         }
         for old in fs::read_dir(&work).map_err(ImageError::disk("read", &work))?.flatten() {
             drop(Temporary(old.path()));
@@ -279,36 +317,37 @@ impl Folder {
         Temporary(self.path.join("work").join(number.to_string()))
     }
 
-    /// The folder of an unpacked image.
-    pub(crate) fn root(&self, manifest: &Digest) -> PathBuf {
-        self.path.join("roots").join(manifest.hex())
+    /// The folder of an image or a layer. `kind` is [`ROOTS`], [`LAYERS`] or [`LAYERED`].
+    pub(crate) fn place(&self, kind: &str, digest: &Digest) -> PathBuf {
+        self.path.join(kind).join(digest.hex())
     }
 
-    pub(crate) fn image(&self, digest: &Digest, recipe: Recipe) -> Image {
-        Image {
-            root: self.root(&recipe.manifest).join("root"),
-            config: recipe.configuration,
-            health: recipe.health,
-            digest: digest.to_string(),
+    /// The [`Image::root`] of an image, if it is unpacked.
+    pub(crate) fn root_of(&self, recipe: &Recipe, access: &Access) -> Option<PathBuf> {
+        let whole = self.place(ROOTS, &recipe.manifest);
+        if whole.exists() {
+            return Some(whole.join(ROOT));
         }
+        access.shares_layers.then(|| layers::find(self, recipe))?
     }
 
-    /// Syncs an unpacked image to the disk, and then renames it into `roots`.
-    pub(crate) fn add_root(
+    /// Syncs an unpacked image or layer to the disk, and then renames it to its `place`.
+    pub(crate) fn add(
         &self,
-        manifest: &Digest,
+        place: &Path,
         unpacked: Temporary,
         bytes: u64,
     ) -> Result<(), ImageError> {
-        let root = self.root(manifest);
+        let parent = place.parent().expect("a place is in the store");
         let add = || {
-            fs::write(unpacked.0.join("bytes"), bytes.to_string())?;
+            fs::create_dir_all(parent)?;
+            fs::write(unpacked.0.join(BYTES), bytes.to_string())?;
             let top = File::open(&unpacked.0)?;
             rustix::fs::syncfs(&top)?;
-            fs::rename(&unpacked.0, &root)?;
-            File::open(self.path.join("roots"))?.sync_all()
+            fs::rename(&unpacked.0, place)?;
+            File::open(parent)?.sync_all()
         };
-        add().map_err(ImageError::disk("keep", &root))
+        add().map_err(ImageError::disk("keep", place))
     }
 
     /// The parts of an image, if its manifest is stored.
@@ -338,51 +377,124 @@ impl Folder {
             needed.extend(recipe.metadata);
             needed.extend(recipe.layers.into_iter().map(|(blob, _)| blob.digest));
         }
-        let mut removed = Removed::default();
+        self.sweep(removes, |sweep| {
+            sweep.images(&|manifest| roots.contains(manifest))?;
+            sweep.blobs(&needed, quota)
+        })
+    }
+
+    /// Removes the layers that no image needs.
+    pub(crate) fn remove_unused_layers(&self) -> Result<Removed, ImageError> {
+        self.sweep(true, |sweep| sweep.images(&|_| true))
+    }
+
+    fn sweep(
+        &self,
+        removes: bool,
+        steps: impl FnOnce(&mut Sweep<'_>) -> io::Result<()>,
+    ) -> Result<Removed, ImageError> {
         // The files are deleted after the lock of the claims is released, because that can take long.
         let mut trash = Vec::new();
-        let mut remove = |busy: &dyn Fn(&Digest) -> bool| -> std::io::Result<()> {
-            let mut bytes = 0;
-            for root in fs::read_dir(self.path.join("roots"))? {
-                let root = root?;
-                let size = fs::read_to_string(root.path().join("bytes")).unwrap_or_default();
-                let size = size.parse().unwrap_or(0);
-                let digest = Digest::parse(&format!("sha256:{}", root.file_name().display()));
-                if digest.is_ok_and(|digest| roots.contains(&digest) || busy(&digest)) {
-                    bytes += size;
-                    continue;
-                }
-                if removes {
-                    let old = self.temporary();
-                    fs::rename(root.path(), &old.0)?;
-                    trash.push(old);
-                }
-                removed.images += 1;
-                removed.bytes += size;
-            }
-            let mut blobs = self.blobs.list()?;
-            bytes += blobs.iter().map(|(_, _, file)| file.len()).sum::<u64>();
-            blobs.sort_by_key(|(.., file)| file.modified().ok());
-            for (path, digest, file) in blobs {
-                if bytes <= quota {
-                    break;
-                }
-                if !needed.contains(&digest) && !busy(&digest) {
-                    if removes {
-                        fs::remove_file(path)?;
-                    }
-                    bytes -= file.len();
-                    removed.bytes += file.len();
-                }
-            }
-            Ok(())
-        };
-        self.busy
-            .exclude(|busy| remove(busy))
-            .map_err(ImageError::disk("remove images in", &self.path))?;
-        drop(trash);
-        Ok(removed)
+        let swept = self.busy.exclude(|busy| {
+            let (trash, removed) = (removes.then_some(&mut trash), Removed::default());
+            let mut sweep = Sweep { folder: self, busy, trash, kept_bytes: 0, removed };
+            steps(&mut sweep).map(|()| sweep.removed)
+        });
+        swept.map_err(ImageError::disk("remove images in", &self.path))
     }
+}
+
+/// One removal of what no image needs. No new claim begins meanwhile.
+struct Sweep<'a> {
+    folder: &'a Folder,
+    busy: &'a dyn Fn(&Digest) -> bool,
+    /// None: nothing is removed, but only counted.
+    trash: Option<&'a mut Vec<Temporary>>,
+    kept_bytes: u64,
+    removed: Removed,
+}
+
+impl Sweep<'_> {
+    /// Removes the unpacked images whose manifests are not needed, and then the layers that no remaining image has.
+    fn images(&mut self, is_needed: &dyn Fn(&Digest) -> bool) -> io::Result<()> {
+        self.folders(ROOTS, is_needed)?;
+        let mut listed = HashSet::new();
+        for image in self.folders(LAYERED, is_needed)? {
+            // A list that cannot be read may name any layer. The next fetch of its image repairs it.
+            let Ok(layers) = layers::listed(&image) else { return Ok(()) };
+            listed.extend(layers);
+        }
+        self.folders(LAYERS, &|id| listed.contains(id)).map(drop)
+    }
+
+    /// Removes the folders of one kind that are neither needed nor busy, and returns the others.
+    fn folders(
+        &mut self,
+        kind: &str,
+        is_needed: &dyn Fn(&Digest) -> bool,
+    ) -> io::Result<Vec<PathBuf>> {
+        let (parent, mut kept, mut has_moved) = (self.folder.path.join(kind), Vec::new(), false);
+        if !parent.try_exists()? {
+            return Ok(kept);
+        }
+
+        for entry in fs::read_dir(&parent)? {
+            let entry = entry?;
+            let size = fs::read_to_string(entry.path().join(BYTES)).unwrap_or_default();
+            let size = size.parse().unwrap_or(0);
+            let digest = Digest::of_file_name(&entry.file_name());
+            if digest.is_some_and(|digest| is_needed(&digest) || (self.busy)(&digest)) {
+                self.kept_bytes += size;
+                kept.push(entry.path());
+                continue;
+            }
+
+            if let Some(trash) = &mut self.trash {
+                let old = self.folder.temporary();
+                fs::rename(entry.path(), &old.0)?;
+                trash.push(old);
+                has_moved = true;
+            }
+            self.removed.images += usize::from(kind != LAYERS);
+            self.removed.bytes += size;
+        }
+
+        // After a power cut, a folder that is partly deleted must not have its name again.
+        if has_moved {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(kept)
+    }
+
+    /// Removes the oldest blobs that are not needed, until the store has at most `quota` bytes.
+    fn blobs(&mut self, needed: &HashSet<Digest>, quota: u64) -> io::Result<()> {
+        let mut blobs = self.folder.blobs.list()?;
+        self.kept_bytes += blobs.iter().map(|(_, _, file)| file.len()).sum::<u64>();
+        blobs.sort_by_key(|(.., file)| file.modified().ok());
+        for (path, digest, file) in blobs {
+            if self.kept_bytes <= quota {
+                break;
+            }
+            if !needed.contains(&digest) && !(self.busy)(&digest) {
+                if self.trash.is_some() {
+                    fs::remove_file(path)?;
+                }
+                self.kept_bytes -= file.len();
+                self.removed.bytes += file.len();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates the empty [`ROOT`] of an image or a layer in this folder.
+pub(crate) fn create_root(folder: &Path) -> Result<PathBuf, ImageError> {
+    let root = folder.join(ROOT);
+    // Every user in a container needs access to the root folder.
+    let open_to_all = fs::Permissions::from_mode(0o755);
+    let created = fs::create_dir_all(&root).and_then(|()| fs::set_permissions(&root, open_to_all));
+    created.map_err(ImageError::disk("create", &root))?;
+    Ok(root)
 }
 
 /// A file or folder in `work`, which is removed on drop unless it was renamed.

@@ -28,9 +28,18 @@ impl Tree {
         Folder::open_root(folder).map(Tree)
     }
 
+    pub(crate) fn of(folder: Folder) -> Tree {
+        Tree(folder.into_root())
+    }
+
     /// Opens a plain file to read it.
     pub(crate) fn file(&self, path: &Path) -> io::Result<File> {
         self.0.file(path)
+    }
+
+    /// The bytes of an entry, if it exists.
+    pub(crate) fn size(&self, path: &Path) -> Option<u64> {
+        self.0.status(path).ok().map(|status| status.len)
     }
 
     /// Opens a folder.

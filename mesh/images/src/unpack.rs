@@ -10,8 +10,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::beneath::Folder;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
 use crate::ImageError;
@@ -40,16 +42,24 @@ const AUFS_METADATA: &[u8] = b".wh..wh.";
 pub(crate) struct Unpacker {
     folder: PathBuf,
     tree: Tree,
+    /// The folder itself, if `tree` is an overlay that writes into it.
+    upper: Option<Tree>,
     free_space: FreeSpace,
     /// Only root can change owners and create devices.
     is_privileged: bool,
     whiteouts: bool,
-    entries: u64,
-    bytes: u64,
+    totals: Totals,
     entries_max: u64,
     bytes_max: u64,
-    /// How much the remaining layers may have, uncompressed.
-    archive_left: u64,
+}
+
+/// How much of the limits of an image its layers have used so far.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    entries: u64,
+    bytes: u64,
+    /// The size of the layers, uncompressed.
+    archive_bytes: u64,
 }
 
 /// The state of the layer that is being applied.
@@ -77,21 +87,33 @@ impl Unpacker {
         Ok(Unpacker {
             folder: folder.to_owned(),
             tree,
+            upper: None,
             free_space,
             is_privileged,
             whiteouts: true,
-            entries: 0,
-            bytes: 0,
+            totals: Totals::default(),
             entries_max: ENTRIES_MAX,
             bytes_max: UNPACKED_BYTES_MAX,
-            archive_left: UNPACKED_BYTES_MAX + ENTRIES_MAX * OVERHEAD_BYTES,
         })
     }
 
     /// Replaces the limits of an image.
     pub(crate) fn with_limits(self, (entries_max, bytes_max): (u64, u64)) -> Unpacker {
-        let archive_left = bytes_max.saturating_add(entries_max.saturating_mul(OVERHEAD_BYTES));
-        Unpacker { entries_max, bytes_max, archive_left, ..self }
+        Unpacker { entries_max, bytes_max, ..self }
+    }
+
+    /// Applies layers to `merged`, an overlay whose upper folder is the folder of this unpacker.
+    pub(crate) fn through(self, merged: Folder) -> Unpacker {
+        Unpacker { upper: Some(self.tree), tree: Tree::of(merged), ..self }
+    }
+
+    /// Continues an image whose lower layers another unpacker has applied.
+    pub(crate) fn after(self, totals: Totals) -> Unpacker {
+        Unpacker { totals, ..self }
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.totals
     }
 
     /// For an archive that is not a layer: whiteout names are ordinary files.
@@ -101,15 +123,18 @@ impl Unpacker {
 
     /// The bytes of all files that were written.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        self.totals.bytes
     }
 
     /// Applies an uncompressed tar, whose digest the caller checks. `what` names the tar in errors.
     pub(crate) fn layer(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
-        let mut archive = archive.take(self.archive_left);
+        let overhead = self.entries_max.saturating_mul(OVERHEAD_BYTES);
+        let left =
+            self.bytes_max.saturating_add(overhead).saturating_sub(self.totals.archive_bytes);
+        let mut archive = archive.take(left);
         let applied = self.apply(what, &mut archive);
-        self.archive_left = archive.limit();
-        if self.archive_left == 0 {
+        self.totals.archive_bytes += left - archive.limit();
+        if archive.limit() == 0 {
             Err(too_large(format!("{} bytes", self.bytes_max)))
         } else {
             applied
@@ -120,11 +145,11 @@ impl Unpacker {
         let mut entries = Entries::new(archive).with_open_end();
         let mut layer = Layer::default();
         while let Some(entry) = entries.next().map_err(ImageError::damaged(what))? {
-            self.entries += 1;
-            if self.entries > self.entries_max {
+            self.totals.entries += 1;
+            if self.totals.entries > self.entries_max {
                 return Err(too_large(format!("{} files", self.entries_max)));
             }
-            if self.bytes.saturating_add(entry.size) > self.bytes_max {
+            if self.totals.bytes.saturating_add(entry.size) > self.bytes_max {
                 return Err(too_large(format!("{} bytes", self.bytes_max)));
             }
             self.entry(what, &mut layer, &entry, &mut entries)?;
@@ -163,6 +188,9 @@ impl Unpacker {
                 cause: "its root is not a folder".into(),
             });
         }
+        if entry.kind == EntryType::Link {
+            self.count_copy_up(entry)?;
+        }
         let folder = self.tree.make_folder(&parent).map_err(self.failed(&path))?;
         let file = self.create(kind, entry, &folder, &name).map_err(self.failed(&path))?;
         let Some(file) = file else { return Ok(()) };
@@ -170,8 +198,11 @@ impl Unpacker {
             let inode = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
             layer.names.insert(layer.hash(inode, &name));
         }
-        if let Created::File(mut file) = file {
-            self.bytes += self.free_space.copy(what, content, &mut file)?;
+        if let Created::File(file) = file {
+            // This finds nothing if the path has a link of a lower layer. The file is then written at full speed.
+            let on_disk = self.upper.as_ref().and_then(|upper| upper.file(&path).ok());
+            let on_disk = on_disk.as_ref().unwrap_or(&file);
+            self.totals.bytes += self.free_space.copy_through(what, content, &file, on_disk)?;
         }
         if kind != FileType::Unknown {
             self.set_metadata(kind, entry, folder.as_fd(), &name).map_err(self.failed(&path))?;
@@ -185,6 +216,21 @@ impl Unpacker {
             }
         }
         Ok(())
+    }
+
+    /// An overlay copies a file of a lower layer before it makes a hard link to it. That copy counts like a new file.
+    fn count_copy_up(&mut self, link: &Entry) -> Result<(), ImageError> {
+        let (parent, name) = tree::split(&link.link);
+        let target = parent.join(name);
+        if self.upper.as_ref().is_none_or(|upper| upper.size(&target).is_some()) {
+            return Ok(());
+        }
+        let bytes = self.tree.size(&target).unwrap_or(0);
+        self.totals.bytes += bytes;
+        if self.totals.bytes > self.bytes_max {
+            return Err(too_large(format!("{} bytes", self.bytes_max)));
+        }
+        self.free_space.measure(bytes)
     }
 
     fn set_times(&self, layer: &mut Layer) -> Result<(), ImageError> {

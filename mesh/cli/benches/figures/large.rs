@@ -101,7 +101,7 @@ pub(crate) fn the_registry_sends_an_image_once_for_three_boards() {
     site.start("lan");
     site.run("--image 127.0.0.1:5000/large --volume data:/data -- sleep 1000").json();
     let has_image = |host: usize| {
-        fs::read_dir(site.boards[host].home.join("images/roots"))
+        fs::read_dir(site.boards[host].home.join("images/layered"))
             .is_ok_and(|roots| roots.count() > 0)
     };
     let (_, standby) = site.protected();

@@ -59,6 +59,11 @@ pub(crate) fn sha256(path: &Path) -> String {
 
 /// Writes an image that runs this script.
 pub(crate) fn save_image_with(folder: &Path, archive: &Path, script: &str) {
+    save_image_with_layers(folder, archive, script, &[]);
+}
+
+/// As [`save_image_with`], with further layers on top. `layers` are the names of tar archives in `folder`.
+pub(crate) fn save_image_with_layers(folder: &Path, archive: &Path, script: &str, layers: &[&str]) {
     let layer = folder.join("layer.tar");
     let mut files = tar::Builder::new(File::create(&layer).unwrap());
     files.append_path_with_name(BUSYBOX, "bin/busybox").unwrap();
@@ -76,21 +81,23 @@ pub(crate) fn save_image_with(folder: &Path, archive: &Path, script: &str) {
         "aarch64" => "arm64",
         other => other,
     };
+    let layers = [&["layer.tar"][..], layers].concat();
+    let digest = |name: &&str| format!("sha256:{}", sha256(&folder.join(name)));
     let config = json!({
         "architecture": architecture,
         "os": "linux",
         "config": { "Cmd": ["/bin/sh", "-c", script] },
-        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))] },
+        "rootfs": { "type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(digest)) },
     });
     let list = json!([{
         "Config": "config.json",
         "RepoTags": ["hello:1"],
-        "Layers": ["layer.tar"],
+        "Layers": layers,
     }]);
     fs::write(folder.join("config.json"), config.to_string()).unwrap();
     fs::write(folder.join("manifest.json"), list.to_string()).unwrap();
     let mut image = tar::Builder::new(File::create(archive).unwrap());
-    for name in ["layer.tar", "config.json", "manifest.json"] {
+    for name in layers.into_iter().chain(["config.json", "manifest.json"]) {
         image.append_path_with_name(folder.join(name), name).unwrap();
     }
     image.into_inner().unwrap();

@@ -9,12 +9,12 @@ use std::process::Command;
 use std::thread;
 
 use hedgerow_images::VolumeFiles;
-use hedgerow_testkit::{Board, CardReader, finish_within, until};
+use hedgerow_testkit::{Board, CardReader, files_below, finish_within, until, write_file};
 use serde_json::Value;
 
 use crate::harness::boards::until_elected;
 use crate::harness::docker::Docker;
-use crate::harness::loopback::{BUSYBOX, FIRST, up};
+use crate::harness::loopback::{BUSYBOX, FIRST, save_image_with_layers, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
 };
@@ -61,7 +61,7 @@ fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
         actives.push(service(&boards[0])["active"].clone());
     }
     let with_image = boards.iter().filter(|board| {
-        let roots = fs::read_dir(board.home.join("images/roots"));
+        let roots = fs::read_dir(board.home.join("images/layered"));
         roots.is_ok_and(|roots| roots.count() == 1)
     });
     assert!(with_image.count() >= 2, "{actives:?}");
@@ -70,6 +70,59 @@ fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
     until("it has said hello there", || {
         boards[number].text(&["logs", "hello"]).out.contains("hello from hello")
     });
+    boards[0].json(&["rm", "hello"]);
+}
+
+/// Packs these files as a layer.
+fn layer(folder: &Path, name: &str, files: &[(&str, &str)]) -> String {
+    for (path, text) in files {
+        write_file(&folder.join(name).join(path), text);
+    }
+    let archive = format!("{name}.tar");
+    let mut builder = tar::Builder::new(fs::File::create(folder.join(&archive)).unwrap());
+    builder.mode(tar::HeaderMode::Deterministic);
+    builder.append_dir_all(".", folder.join(name)).unwrap();
+    builder.finish().unwrap();
+    archive
+}
+
+#[test]
+fn a_new_version_of_an_image_adds_only_its_changed_layer_on_the_active_and_the_standby() {
+    const BASE_BYTES: usize = 4 << 20;
+    let Some(_network) = own_network() else { return };
+    let boards = mesh_of(2);
+    let folder = boards[0].home.parent().unwrap().to_owned();
+    let compose = folder.join("compose.yaml");
+    let text = "name: hello\nservices: { hello: { image: ./hello.tar, user: app, volumes: ['data:/data'] } }\nvolumes: { data: }";
+    fs::write(&compose, text).unwrap();
+    let large = "x".repeat(BASE_BYTES);
+    let files =
+        [("large", &*large), ("etc/passwd", "app:x:7:7::/:"), ("data/a", ""), ("data/b", "")];
+    let base = layer(&folder, "base", &files);
+    let script = "trap exit TERM; echo $(/bin/busybox id -u) /data/* $(/bin/busybox cat /version); /bin/busybox sleep 1000 & wait";
+
+    let mut sizes = Vec::new();
+    for (count, version) in [(1, "one"), (2, "two")] {
+        let top =
+            layer(&folder, "top", &[("version", version), ("data/.wh.b", ""), ("data/c", "")]);
+        save_image_with_layers(&folder, &folder.join("hello.tar"), script, &[&base, &top]);
+        run(boards[0].command(&["run", &compose.display().to_string()]));
+        // The user is in a lower layer, and the volume begins with the merged files.
+        let said = format!("7 /data/a /data/c {version}");
+        until(&said, || boards[0].text(&["logs", "hello"]).out.contains(&said));
+
+        sizes.push(Vec::from_iter(boards.iter().map(|board| {
+            let images = board.home.join("images");
+            until("the board has unpacked the image", || {
+                fs::read_dir(images.join("layered")).is_ok_and(|all| all.count() == count)
+            });
+            let bytes = |path| fs::symlink_metadata(images.join(path)).map_or(0, |file| file.len());
+            files_below(&images).into_iter().map(bytes).sum::<u64>()
+        })));
+    }
+    for (before, after) in sizes[0].iter().zip(&sizes[1]) {
+        assert!(*before > BASE_BYTES as u64 && after - before < 64 << 10, "{sizes:?}");
+    }
     boards[0].json(&["rm", "hello"]);
 }
 

@@ -5,5 +5,6 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod full_disk;
+mod layers;
 mod registry;
 mod umoci;

@@ -105,7 +105,7 @@ impl Images {
         self.folder.exists().then(|| self.store().ok()?.volumes_of(digest))?
     }
 
-    /// The folder with the files of an image, if that is here. Blocks.
+    /// The files of an image for [`hedgerow_sys::overlay`], if the image is here. Blocks.
     pub(crate) fn root_of(&self, digest: &str) -> Option<PathBuf> {
         Some(self.store().ok()?.get(digest)?.root)
     }
@@ -196,7 +196,7 @@ impl Images {
             Some(store) => Ok(store.clone()),
             None => {
                 let home = self.home.clone();
-                let opened = Store::open(&self.folder)?;
+                let opened = Store::open(&self.folder)?.with_shared_layers();
                 Ok(store.insert(opened.with_registries(move || registries::read(&home))).clone())
             }
         }
