@@ -502,7 +502,7 @@ pub const KILL_BOUND_MS_MAX: u32 = 60_000;
 /// The maximum number of ports of one instance.
 pub const PORTS_MAX: usize = 64;
 /// The maximum size of command and environment together.
-pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
+pub const COMMAND_BYTES_MAX: usize = 72 * 1024;
 /// Longest instance folder: Unix socket paths have 108 bytes, `/control.sock` and a NUL take 14.
 pub const DIR_BYTES_MAX: usize = 94;
 /// The variables that the service inherits from the shim's environment.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_core::wire::WIRE_MESSAGING;
+use hedgerow_core::wire::{WIRE_LARGE_ENV, WIRE_MESSAGING};
 use hedgerow_updates::{Kind, Status};
 
 use super::board::is_stopped;
@@ -43,13 +43,17 @@ pub(super) async fn for_all_members(
             "the mesh has boards of an older release, which lack `messaging`: update them first";
         return Err(Error::refused("update-first", message.to_owned()));
     }
+    if spec.wire_version() >= WIRE_LARGE_ENV && session.wire().await? < WIRE_LARGE_ENV {
+        let message = "the mesh has boards of an older release, which cannot read this service: update them first";
+        return Err(Error::refused("update-first", message.to_owned()));
+    }
     Ok(spec)
 }
 
 /// The parts of the order in which people write passwords, with a verb. None: it has none of them.
 fn readable_parts(spec: &ServiceSpec) -> Option<&'static str> {
     let containers = containers_in(spec);
-    let has_env = !spec.env.is_empty() || containers.iter().any(|it| !it.env.is_empty());
+    let has_env = !spec.variables().is_empty() || containers.iter().any(|it| !it.env.is_empty());
     let has_arguments = spec.command.len() > 1 || containers.iter().any(|it| it.command.is_some());
     let has_labels = containers.iter().any(|it| !it.options().labels.is_empty());
     match (has_env, has_arguments) {

@@ -24,8 +24,8 @@ use hedgerow_core::base::extensions::Extensions;
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
 use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
-    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, DISK, ENV_MAX, KeepStates, Later, Limits, OnIsolation,
-    PORTS_MAX, Port, Publish, Restart, ServiceSpec, SpecError, THIRD_COPY, USER_BYTES_MAX, Word,
+    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, DISK, KeepStates, Later, Limits, OnIsolation, PORTS_MAX,
+    Port, Publish, Restart, ServiceSpec, SpecError, THIRD_COPY, USER_BYTES_MAX, Word,
 };
 use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
@@ -66,7 +66,7 @@ struct File {
     restart: RestartTable,
     #[serde(default)]
     limits: LimitsTable,
-    env: Option<Spanned<BTreeMap<Name, Word>>>,
+    env: Option<Spanned<BTreeMap<Name, String>>>,
     drill: Option<DrillEvery>,
     update: Option<UpdateBy>,
     secrets: Option<Spanned<Secrets>>,
@@ -307,11 +307,16 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
 
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
+    let env = file.env.take().unwrap_or(Spanned::new(0..0, BTreeMap::new()));
     let mut spec = specification(file).map_err(|error| at((0..0, error.to_string())))?;
     (spec.later.placement, spec.later.job, spec.later.scaling) = (placement, job, scaling);
     if let Some(image) = image {
-        image::containerize(&mut spec, image.get_ref(), &volumes, keep, rights)
+        image::containerize(&mut spec, image.get_ref(), env.get_ref(), &volumes, keep, rights)
             .map_err(|error| at((image.span(), error.to_string())))?;
+    } else {
+        for (name, value) in env.get_ref() {
+            spec.set_variable(name, value).map_err(|error| at((env.span(), error.to_string())))?;
+        }
     }
 
     match spec.check() {
@@ -335,8 +340,6 @@ fn hinted(mut mistake: Mistake) -> Mistake {
 enum TooMany {
     #[error("{0} labels in `place`; {LABELS_MAX} at most")]
     Labels(usize),
-    #[error("{0} variables in `env`; {ENV_MAX} at most")]
-    Variables(usize),
 }
 
 /// The source positions of keys that are checked only together with the whole specification.
@@ -403,7 +406,6 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
     let log = replicate::log(&file);
     let replicate = file.replicate.map(Spanned::into_inner).unwrap_or_default();
     let labels: Vec<_> = file.place.labels.into_iter().collect();
-    let env: Vec<_> = file.env.map(Spanned::into_inner).unwrap_or_default().into_iter().collect();
     let millis = |time: Option<Millis>, default| time.map_or(default, |time| time.0);
     let published = file.port.iter().filter_map(|entry| {
         let PortEntry { name, publish, .. } = entry.get_ref();
@@ -437,7 +439,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             memory_bytes: file.limits.memory.map_or(0, |memory| memory.0),
             pids: file.limits.pids.unwrap_or(0),
         },
-        env: List::try_from(env).map_err(|over| TooMany::Variables(over.len))?,
+        env: List::new(),
         later: Later {
             about: file.about,
             keep_states: kept.counts(),

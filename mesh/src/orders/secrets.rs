@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::not_pasted;
-use hedgerow_core::base::bounded::OverLimit;
 use hedgerow_core::service::containers::ContainersError;
-use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
+use hedgerow_core::service::spec::{EnvTooLarge, ServiceSpec};
 use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
 
@@ -38,10 +37,8 @@ enum SecretError {
     NotPasted(String),
     #[error("it has a zero byte, which no variable can have: encode it as text")]
     ZeroByte,
-    #[error("it is too long: {0}")]
-    TooLong(OverLimit),
-    #[error("`env` and `secrets` have {ENV_MAX} variables together at most")]
-    TooMany,
+    #[error(transparent)]
+    TooLarge(#[from] EnvTooLarge),
     #[error(transparent)]
     Containers(#[from] ContainersError),
 }
@@ -118,6 +115,5 @@ fn add(spec: &mut ServiceSpec, name: &Name, value: String) -> Result<(), SecretE
         set_containers(spec, &all)?;
         return Ok(());
     }
-    let value = Word::try_from(&*value).map_err(SecretError::TooLong)?;
-    spec.env.push((name.clone(), value)).map_err(|_| SecretError::TooMany)
+    Ok(spec.set_variable(name, &value)?)
 }

@@ -29,12 +29,11 @@ pub(super) struct Processes(pub(super) Shims);
 
 impl Backend for Processes {
     fn check(&self, Job { instance, spec, folder, .. }: &Job) -> Option<Result<(), StartError>> {
-        let path = spec.env.iter().find(|(name, _)| **name == *"PATH");
         let lookup = ProgramLookup {
             program: spec.command.first().map(ToString::to_string).unwrap_or_default(),
             folder: folder.clone(),
             state: spec.state.as_ref().map(ToString::to_string),
-            path: path.map(|(_, path)| path.to_string()),
+            path: spec.variables().remove("PATH"),
         };
 
         Some(Owner::find(&spec.later.user, &spec.later.group).map_err(StartError::from).and_then(

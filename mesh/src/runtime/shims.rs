@@ -52,8 +52,7 @@ impl Shims {
             let number = if port.port == 0 { free.next().unwrap_or_default() } else { port.port };
             (port.name.to_string(), number)
         });
-        let own_env =
-            job.spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        let own_env = job.spec.variables().into_iter();
         let used = job.spec.later.access.uses.iter().map(|(name, port)| {
             let variable = format!("{name}_{port}").to_ascii_uppercase().replace(['-', '.'], "_");
             (variable, entrance(&job.instance.to_string(), (name, *port)).to_string())

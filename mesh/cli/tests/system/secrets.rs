@@ -56,3 +56,32 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
         assert!(!shown.contains(PASSWORD), "{shown}");
     }
 }
+
+#[test]
+fn a_certificate_chain_and_forty_variables_reach_a_process_and_stay_hidden() {
+    let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
+    let (file, secret) = (dir.path().join("vault.toml"), dir.path().join("password.txt"));
+    let env = String::from_iter((1..=40).map(|number| format!("env.V{number:02} = '{number}'\n")));
+    fs::write(&file, VAULT.replace("$PASSWORD", "$PASSWORD$V40") + &env).unwrap();
+    let run = ["run", file.to_str().unwrap()];
+
+    let chain = |lines| format!("{PASSWORD}\n").repeat(lines) + "end";
+    fs::write(&secret, chain(1000)).unwrap();
+    assert!(board.try_json(&run).err.contains("read the largest one from a file"));
+    fs::write(&secret, chain(800)).unwrap();
+    board.json(&run);
+    let got = || fs::read_to_string(board.home.join("services/vault/got")).unwrap_or_default();
+    until("the service has all of it", || got() == chain(800).to_uppercase() + "40");
+    board.json(&run);
+    assert_eq!(service(&board)["starts"], 1, "the same file changes nothing");
+
+    fs::write(&secret, chain(700)).unwrap();
+    let shown = [&["show", "vault"][..], &["diff", run[1]], &["run", "--dry-run", run[1]]];
+    for outcome in shown.map(|args| board.text(args)) {
+        let text = outcome.out + &outcome.err;
+        assert!(text.contains("vault") || text.contains("PASSWORD"), "{text}");
+        assert!(!text.contains(PASSWORD) && !text.contains("extensions"), "{text}");
+    }
+    let journal = fs::read(board.home.join("journal")).unwrap();
+    assert!(!String::from_utf8_lossy(&journal).contains(PASSWORD));
+}

@@ -1,12 +1,15 @@
 //! The specification of a service, as an operator writes it in a service file.
 
 mod legacy;
+mod variables;
 
 use core::net::IpAddr;
 use core::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+#[doc(hidden)]
+pub use self::variables::{EnvTooLarge, LARGE_ENV};
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
 use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
 use super::exit::Exit;
@@ -39,7 +42,7 @@ pub const THIRD_COPY: Tag = Tag::optional(12);
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
 pub const PORTS_MAX: usize = 64;
-/// The most environment variables of one service.
+/// The most variables in [`ServiceSpec::env`].
 pub const ENV_MAX: usize = 32;
 
 /// The longest description of a service, bytes.
@@ -82,7 +85,7 @@ pub struct ServiceSpec {
     pub restart: Restart,
     /// The memory and the processes that it may use.
     pub limits: Limits,
-    /// Environment variables that are added.
+    /// Environment variables that are added. [`Self::variables`] also has those that do not fit here.
     pub env: List<(Name, Word), ENV_MAX>,
     /// Fields of later wire versions. They are not written if none is set. Only then can a board of wire version 1 read
     /// the order.

@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use super::record::Name;
 use crate::base::bounded::{Blob, List, Text};
 use crate::base::codec;
+use crate::base::extensions::PAYLOAD_BYTES_MAX;
 use crate::base::id::{Digest16, Keypair, NodeId};
 use crate::service::containers::CONTAINERS_BYTES_MAX;
-use crate::service::spec::{ENV_MAX, ServiceSpec, Word};
+use crate::service::spec::{ENV_MAX, LARGE_ENV, ServiceSpec, Word};
 
 /// The largest encrypted part, bytes.
 pub const SECRETS_BYTES_MAX: usize = 120 * 1024;
@@ -49,13 +50,18 @@ pub type KeptKeys = List<SecretsKey, 2>;
 
 /// The secrets do not fit into an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the environment and the files of a service have {SECRETS_BYTES_MAX} bytes at most")]
+#[error(
+    "the environment and the files of a service have {SECRETS_BYTES_MAX} bytes at most: move large values into files"
+)]
 pub struct TooLong;
 
 #[derive(Serialize, Deserialize)]
 struct Plain {
     env: List<(Name, Word), ENV_MAX>,
     containers: Text<CONTAINERS_BYTES_MAX>,
+    /// The payload of [`LARGE_ENV`]. Other secrets keep their bytes, and so their id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    large_env: Option<Blob<PAYLOAD_BYTES_MAX>>,
 }
 
 impl ServiceSpec {
@@ -95,11 +101,19 @@ impl ServiceSpec {
     fn take_plain(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
         let outline = self.containers().map(|all| all.outline().to_json()).transpose();
         let outline = Text::capped(&outline.map_err(|_| TooLong)?.unwrap_or_default());
-        if self.env.is_empty() && outline == self.later.containers {
+        let large_env = self.later.extensions.get(LARGE_ENV).filter(|payload| !payload.is_empty());
+        let large_env =
+            large_env.map(|it| it.to_vec().try_into()).transpose().map_err(|_| TooLong)?;
+        if self.env.is_empty() && large_env.is_none() && outline == self.later.containers {
             return Ok(None);
         }
+
+        // The master cannot look into the encrypted part, so the empty extension tells it which boards can read that.
+        if large_env.is_some() {
+            self.later.extensions.set(LARGE_ENV, Some(Vec::new())).map_err(|_| TooLong)?;
+        }
         let containers = core::mem::replace(&mut self.later.containers, outline);
-        let plain = Plain { env: core::mem::take(&mut self.env), containers };
+        let plain = Plain { env: core::mem::take(&mut self.env), containers, large_env };
         codec::encode(&plain).map(Some).map_err(|_| TooLong)
     }
 
@@ -108,7 +122,9 @@ impl ServiceSpec {
         let mut spec = self.clone();
         let secrets = spec.later.secrets.take().filter(|secrets| secrets.id == key.id)?;
         let plain = key.cipher().decrypt(&Nonce::default(), &*secrets.encrypted).ok()?;
-        Plain { env: spec.env, containers: spec.later.containers } = codec::decode(&plain).ok()?;
+        let Plain { env, containers, large_env } = codec::decode(&plain).ok()?;
+        (spec.env, spec.later.containers) = (env, containers);
+        spec.later.extensions.set(LARGE_ENV, large_env.map(|payload| payload.to_vec())).ok()?;
         Some(spec)
     }
 }
@@ -184,5 +200,17 @@ mod tests {
         let changed = with("aster").encrypt(&origin).unwrap();
         let old = SecretsKey { id: changed.later.secrets.as_ref().unwrap().id, ..key };
         assert_eq!(changed.decrypt(&old), None, "a new password has a new key");
+    }
+
+    #[test]
+    fn a_long_variable_is_encrypted_and_still_needs_new_boards() {
+        let (mut plain, origin) = (spec(), Keypair::from_seed(&[1; 32]));
+        plain.set_variable(&Name::capped("CHAIN"), &"tulip".repeat(2000)).unwrap();
+        let spec = plain.clone().encrypt(&origin).unwrap();
+        assert!(!codec::encode(&spec).unwrap().windows(5).any(|part| part == b"tulip"));
+        assert_eq!(spec.later.extensions.wire_version(), crate::wire::WIRE_LARGE_ENV);
+
+        let key = SecretsKey::derive(&origin, &spec.name, spec.later.secrets.as_ref().unwrap().id);
+        assert_eq!(spec.decrypt(&key), Some(plain));
     }
 }

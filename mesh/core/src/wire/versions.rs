@@ -189,3 +189,8 @@ pub(crate) const WIRE_FOLLOWERS: u16 = 6;
 /// Below: its standby reads them only at a takeover.
 #[doc(hidden)]
 pub const WIRE_HOT_BLOCKS: u16 = 6;
+
+/// A process has long variables or more than 32, and containers share variables that would not fit into an order otherwise.
+/// Below: such a specification is refused.
+#[doc(hidden)]
+pub const WIRE_LARGE_ENV: u16 = 6;

@@ -70,10 +70,8 @@ impl Client {
         let known = self.query(move |_, node| {
             let (spec, _) =
                 node.ordered(&instance).filter(|_| node.job_reads_all(&instance.service))?;
-            let env = node.decrypt(&instance, spec)?.env;
-            env.iter()
-                .find(|(name, _)| **name == *super::READER_TOKEN)
-                .map(|(_, it)| blake3::hash(it.as_bytes()))
+            let variables = node.decrypt(&instance, spec)?.variables();
+            variables.get(super::READER_TOKEN).map(|it| blake3::hash(it.as_bytes()))
         });
         // Hashes are compared in constant time.
         known.await.is_ok_and(|known| known == Some(blake3::hash(token.as_bytes())))

@@ -115,6 +115,7 @@ fn with_ports(word: &str, spec: &ServiceSpec) -> String {
 pub(super) fn containerize(
     spec: &mut ServiceSpec,
     image: &str,
+    env: &BTreeMap<Name, String>,
     volumes: &[String],
     keep: Keep,
     rights: Rights,
@@ -125,7 +126,7 @@ pub(super) fn containerize(
         name: spec.name.to_string(),
         image: Image { name: image.to_owned(), digest: String::new() },
         command: Some(words).filter(|words| !words.is_empty()),
-        env: spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
+        env: env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect(),
         user: Some(user.trim_end_matches(':').to_owned()).filter(|user| !user.is_empty()),
         ..Container::default()
     };
@@ -163,7 +164,6 @@ pub(super) fn containerize(
     let json = containers.to_json()?;
     spec.ports = List::capped(ports);
     spec.command = List::capped([Word::capped(COMMAND)]);
-    spec.env = List::new();
     (spec.later.user, spec.later.group) = Default::default();
     spec.state = Some(Text::capped(VOLUMES));
     spec.later.containers = Text::capped(&json);

@@ -213,6 +213,12 @@ fn errors_name_only_what_can_be_written() {
 }
 
 #[test]
+fn only_a_container_may_have_a_variable_of_20_kb() {
+    let with = |key: &str| parsed(&format!("name = 'a'\n{key}\nenv.A = '{}'", "x".repeat(20_000)));
+    assert!(with("image = 'redis:7'").is_ok() && with("command = ['true']").is_err());
+}
+
+#[test]
 fn a_container_is_described_like_a_process() {
     let file = r#"
 name = "cache"

@@ -87,7 +87,8 @@ impl Hider {
         let mut hider = Self { names, values: Vec::new(), is_strict };
         let all = spec.containers().unwrap_or_default();
         let of_containers = all.containers.iter().flat_map(|it| &it.env).map(|(k, v)| (&**k, &**v));
-        let env = spec.env.iter().map(|(name, value)| (&**name, &**value)).chain(of_containers);
+        let of_process = spec.variables();
+        let env = of_process.iter().map(|(name, value)| (&**name, &**value)).chain(of_containers);
         let mut env: Vec<(&str, &str)> = env.collect();
         if is_strict {
             env.extend(environment::variables(&revision.written));

@@ -45,7 +45,10 @@ impl Revision {
 
     /// The specification with names in place of lists, and without what differs from board to board.
     fn described(&self) -> Value {
-        let mut value = json!(self.spec);
+        // Long variables must not appear as the bytes of an extension, where nothing would hide them.
+        let mut spec = self.spec.clone();
+        let env = spec.take_variables();
+        let mut value = json!(spec);
         let Some(fields) = value.as_object_mut() else { return value };
         if let Some(Value::Object(later)) = fields.remove("later") {
             fields.extend(later);
@@ -72,8 +75,7 @@ impl Revision {
             fields.insert("disk".to_owned(), json!(disk));
         }
         fields.retain(|name, it| name != "health" || it["check"] != "None");
-        let env = self.spec.env.iter().map(|(name, value)| (name.to_string(), json!(value)));
-        fields.insert("env".to_owned(), env.collect());
+        fields.insert("env".to_owned(), json!(env));
         let Some(mut all) = self.spec.containers() else { return value };
         all.seeds.values_mut().for_each(|seed| seed.packer = None);
         let containers = std::mem::take(&mut all.containers);

@@ -139,7 +139,7 @@ impl<'a> Order<'a> {
         let session = self.session;
         // A witness gets each order, and may stand in a place that the operator does not control.
         let is_secret = self.draft.written.has_secrets
-            || !self.spec.env.is_empty()
+            || !self.spec.variables().is_empty()
                 && session.board.extended_nodes().await?.iter().any(|node| node.witness);
 
         // If the service already runs without `no_copy`, its volumes exist, and a restart would change nothing.

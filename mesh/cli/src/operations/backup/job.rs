@@ -25,10 +25,8 @@ pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
         let message = format!("no valid operator has deployed {job}: repeat `backup --schedule`");
         return Err(Failure::new(Exit::Failed, "untrusted-revision", message));
     }
-    let variable = |name: &str| {
-        let found = revision.spec.env.iter().find(|(key, _)| **key == *name);
-        found.map(|(_, value)| value.to_string())
-    };
+    let variables = revision.spec.variables();
+    let variable = |name: &str| variables.get(name).cloned();
     let dir = BACKUP.arguments(&revision).and_then(|it| it.into_iter().next());
     let found = dir.zip(variable(PASSPHRASE));
     let (dir, passphrase) = found.ok_or_else(|| {
