@@ -126,7 +126,7 @@ const LEAST_MIB: u64 = 64;
 /// The memory that no service gets.
 const SYSTEM_MIB: u64 = 256;
 /// The most instances of one board.
-const INSTANCES_MAX: u64 = 32;
+const INSTANCES_MAX: u64 = 64;
 
 #[cfg(test)]
 mod tests {

@@ -101,7 +101,7 @@ const REMOTE_INBOUND_MAX: usize = 24;
 /// Inbound substreams for image blobs open at once, per peer.
 const BLOBS_INBOUND_MAX: usize = 4;
 /// Inbound substreams for write logs open at once, per peer: one for each service.
-const LOGS_INBOUND_MAX: usize = 32;
+const LOGS_INBOUND_MAX: usize = 64;
 /// Inbound queries about paths that are answered at once, per peer.
 const QUERIES_INBOUND_MAX: usize = 8;
 /// Inbound tunnels open at once, per peer: one, and more while clients finish on former connections.

@@ -118,3 +118,13 @@ fn updates(founder: &Board) {
     assert_eq!(column(&ran["instances"], "about"), json!(["new", "new"]));
     assert_eq!(column(&ran["instances"], "current"), json!([true, true]));
 }
+
+#[test]
+fn a_board_runs_64_instances_and_says_what_to_do_about_more() {
+    let mut boards = Vec::new();
+    add_board(&mut boards, "memory = '8G'\ncores = 4");
+    run(&boards[0], "many", "replicas = 64").json();
+    assert_eq!(column(&boards[0].ps(), "state"), json!(vec!["running"; 64]));
+    let refused = run(&boards[0], "more", "");
+    assert!(refused.code != Some(0) && refused.err.contains("one compose file"), "{refused:?}");
+}

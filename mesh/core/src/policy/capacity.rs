@@ -11,9 +11,14 @@ use crate::base::id::NodeId;
 use crate::service::placement::Need;
 use crate::state::table::Row;
 use crate::trust::record::NodeRecord;
+use crate::wire::WIRE_MORE_INSTANCES;
 
-/// The most instances that one board runs.
-pub(crate) const BOARD_INSTANCES_MAX: u64 = 32;
+/// The most instances that one board runs. The network accepts as many write logs from one peer.
+pub(crate) const BOARD_INSTANCES_MAX: u64 = 64;
+/// The same below [`WIRE_MORE_INSTANCES`].
+pub(crate) const OLDER_BOARD_INSTANCES_MAX: u64 = 32;
+/// In the comparison of boards, this many instances weigh as much as a full memory.
+const INSTANCES_AS_FULL: u64 = 32;
 /// The memory that stays with the system and with Hedgerow itself, MiB.
 pub(crate) const SYSTEM_MIB: u64 = 256;
 
@@ -71,6 +76,7 @@ pub(crate) struct Capacity {
     /// The memory for services.
     pub(crate) memory_mib: u64,
     pub(crate) slots: u64,
+    pub(crate) instances: u64,
 }
 
 /// What a board has too little of.
@@ -88,7 +94,9 @@ impl Capacity {
     pub(crate) fn of(board: &NodeRecord) -> Self {
         let total_mib = board.board.memory_bytes >> 20;
         let memory_mib = total_mib.saturating_sub(SYSTEM_MIB + u64::from(board.other_memory_mib()));
-        Self { total_mib, memory_mib, slots: board.board.class.index().into() }
+        let is_older = board.board.wire.1 < WIRE_MORE_INSTANCES;
+        let instances = if is_older { OLDER_BOARD_INSTANCES_MAX } else { BOARD_INSTANCES_MAX };
+        Self { total_mib, memory_mib, slots: board.board.class.index().into(), instances }
     }
 
     /// What the board lacks for this load, and how much of it.
@@ -96,7 +104,7 @@ impl Capacity {
         let amounts = [
             (Resource::Slots, load.heavy.saturating_sub(self.slots)),
             (Resource::Memory, load.memory_mib.saturating_sub(self.memory_mib)),
-            (Resource::Instances, load.instances.saturating_sub(BOARD_INSTANCES_MAX)),
+            (Resource::Instances, load.instances.saturating_sub(self.instances)),
         ];
         amounts.into_iter().find(|(_, missing)| *missing > 0)
     }
@@ -104,7 +112,7 @@ impl Capacity {
     /// The part of the board that this load takes, in millionths. It ignores other programs, so that equal boards stay equal.
     pub(crate) fn share(self, load: Load) -> u64 {
         let memory = load.memory_mib.saturating_mul(1_000_000).checked_div(self.total_mib);
-        (load.instances * 1_000_000 / BOARD_INSTANCES_MAX).max(memory.unwrap_or_default())
+        (load.instances * 1_000_000 / INSTANCES_AS_FULL).max(memory.unwrap_or_default())
     }
 }
 

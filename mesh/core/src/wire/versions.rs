@@ -194,3 +194,7 @@ pub const WIRE_HOT_BLOCKS: u16 = 6;
 /// Below: such a specification is refused.
 #[doc(hidden)]
 pub const WIRE_LARGE_ENV: u16 = 6;
+
+/// A board takes the write logs of 64 instances from one peer.
+/// Below: a board gets at most 32 instances, as active and standby together.
+pub(crate) const WIRE_MORE_INSTANCES: u16 = 6;

@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::{Explain, Terms};
 use crate::interface::capacity::{BoardUse, InstanceUse, Shortage, Survival};
-use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource, SYSTEM_MIB};
+use crate::policy::capacity::{Resource, SYSTEM_MIB};
 
 /// The most instances or boards that a sentence names. The others are only counted.
 const NAMED_MAX: usize = 4;
@@ -29,7 +29,7 @@ impl fmt::Display for BoardUse {
         write!(
             f,
             "of its {} MiB, {SYSTEM_MIB} are for the system, {other_mib} for other programs, {} for its services, and {} for those \
-             that it takes over if {deaths}; {} MiB are free. Instances: {} and {} to take over, of {BOARD_INSTANCES_MAX}. Heavy \
+             that it takes over if {deaths}; {} MiB are free. Instances: {} and {} to take over, of {}. Heavy \
              ones: {} and {} to take over, of {}",
             capacity.total_mib,
             own.memory_mib,
@@ -37,6 +37,7 @@ impl fmt::Display for BoardUse {
             capacity.memory_mib.saturating_sub(own.memory_mib + kept.memory_mib),
             own.instances,
             kept.instances,
+            capacity.instances,
             own.heavy,
             kept.heavy,
             capacity.slots,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::NoCapacity;
 use crate::interface::capacity::NO_OTHER_BOARD;
-use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource};
+use crate::policy::capacity::{BOARD_INSTANCES_MAX, OLDER_BOARD_INSTANCES_MAX, Resource};
 use crate::service::placement::Need;
 use crate::state::members::Member;
 
@@ -46,7 +46,7 @@ impl<'a> Refusals<'a> {
             ),
             Resource::Memory => format!("{count} full ({})", self.memory(need)),
             Resource::Instances => format!(
-                "{count} full (a board runs {BOARD_INSTANCES_MAX} instances at most, those that it would take over included)"
+                "{count} full (a board runs {BOARD_INSTANCES_MAX} instances at most, or {OLDER_BOARD_INSTANCES_MAX} before release 0.5. Jobs count, and so do the instances that it would take over: put several services into one compose file, which counts once, or add a board)"
             ),
         });
         let unfit = self.unfit.iter().map(|(why, count)| format!("{count} {why}"));

@@ -213,3 +213,17 @@ fn a_recovering_board_is_the_last_choice_and_a_faulty_one_is_none() {
     board.set_sick(best, HealthFault::Full, false);
     assert_eq!(choose(&board).unwrap_err().reasons, "2 sick");
 }
+
+#[test]
+fn a_board_of_an_older_release_gets_no_more_instances_than_it_takes_logs() {
+    for (wire, most) in [(5, 32), (6, 64)] {
+        let mut test_board = TestBoard::new();
+        let board = test_board.member(1, |config| {
+            config.board.wire.1 = wire;
+            config.board.memory_bytes = 16 << 30;
+        });
+        let capacity = Capacity::of(&test_board.members.get(&board).unwrap().record);
+        let fits = |instances| capacity.lacks(Load { instances, ..Load::default() }).is_none();
+        assert!(fits(most) && !fits(most + 1));
+    }
+}
