@@ -534,3 +534,26 @@ fn a_drill_without_a_network_is_a_problem_only_if_the_data_could_be_the_cause() 
         });
     }
 }
+
+#[test]
+fn twelve_containers_share_a_large_env_file_and_a_long_secret() {
+    let Some(home) = Home::with_one_board("wan") else { return };
+    let project = Project::new(home);
+    let (value, chain) = ("x".repeat(85), "certificate\n".repeat(2000));
+    let env = String::from_iter((0..100).map(|number| format!("SETTING_{number}={value}\n")));
+    let services = String::from_iter((0..12).map(|number| {
+        format!(
+            "  c{number}: {{image: '{IMAGE}', command: sleep 1000, stop_signal: SIGKILL, env_file: all.env, \
+             environment: {{SETTING_0: {number}}}, secrets: [chain]}}\n"
+        )
+    }));
+    let text = format!("secrets: {{chain: {{file: chain.pem}}}}\nservices:\n{services}");
+    for (name, text) in [("all.env", &env), ("chain.pem", &chain), ("compose.yaml", &text)] {
+        fs::write(project.folder.join(name), text).unwrap();
+    }
+
+    project.ok("compose up -d");
+    let seen = project.ok("compose exec -T c11 sh -c 'echo $SETTING_0 $SETTING_99'");
+    assert_eq!(seen, format!("11 {value}\n"));
+    assert!(project.ok("compose exec -T c0 cat /run/secrets/chain") == chain);
+}

@@ -7,6 +7,7 @@
 
 mod options;
 mod rights;
+mod shared_env;
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -17,6 +18,8 @@ use serde::{Deserialize, Serialize};
 pub use self::options::{Options, Propagation};
 #[doc(hidden)]
 pub use self::rights::{Right, Rights, RightsError};
+pub(crate) use self::shared_env::has_shared_env;
+use self::shared_env::{EXPANDED_BYTES_MAX, SharedForm};
 use super::networks::NETWORKS_MAX;
 use crate::base::id::NodeId;
 
@@ -334,7 +337,9 @@ pub enum ContainersError {
     #[error("a service with containers has 1 to {CONTAINERS_MAX} of them, not {0}")]
     Count(usize),
     /// The description is too long for an order.
-    #[error("the containers need {0} bytes in the deployment; {CONTAINERS_BYTES_MAX} at most")]
+    #[error(
+        "the description of the containers has {0} bytes, but at most {CONTAINERS_BYTES_MAX} are allowed. Move long variables, commands and inline configs into files and mount those, or split the project"
+    )]
     TooLong(usize),
     /// A name is empty, a duplicate, or not a valid host name.
     #[error(
@@ -373,8 +378,11 @@ impl Containers {
     /// # Errors
     /// They cannot be run.
     pub fn parse(json: &str) -> Result<Self, ContainersError> {
-        let all: Self = serde_json::from_str(json)
-            .map_err(|error| ContainersError::Unreadable(error.to_string()))?;
+        let all: Self = if has_shared_env(json) {
+            serde_json::from_str::<SharedForm>(json).map_err(unreadable)?.expand()?
+        } else {
+            serde_json::from_str(json).map_err(unreadable)?
+        };
         all.check().map(|()| all)
     }
 
@@ -384,8 +392,10 @@ impl Containers {
     /// They cannot be run, or are too long.
     pub fn to_json(&self) -> Result<String, ContainersError> {
         self.check()?;
-        let json = serde_json::to_string(self)
-            .map_err(|error| ContainersError::Unreadable(error.to_string()))?;
+        let mut json = serde_json::to_string(self).map_err(unreadable)?;
+        if (CONTAINERS_BYTES_MAX + 1..=EXPANDED_BYTES_MAX).contains(&json.len()) {
+            json = serde_json::to_string(&SharedForm::of(self.clone())).map_err(unreadable)?;
+        }
         match json.len() {
             0..=CONTAINERS_BYTES_MAX => Ok(json),
             length => Err(ContainersError::TooLong(length)),
@@ -545,6 +555,10 @@ fn is_in_volume(name: &str) -> bool {
     let (volume, path) = name.split_once('/').unwrap_or((name, "all"));
     let inside = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
     is_plain(volume) && path.split('/').all(inside)
+}
+
+fn unreadable(error: serde_json::Error) -> ContainersError {
+    ContainersError::Unreadable(error.to_string())
 }
 
 fn is_false(value: &bool) -> bool {

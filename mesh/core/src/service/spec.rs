@@ -11,7 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 #[doc(hidden)]
 pub use self::variables::{EnvTooLarge, LARGE_ENV};
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
-use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
+use super::containers::{
+    CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, has_shared_env, stop_grace,
+};
 use super::exit::Exit;
 pub use super::fsync::Fsync;
 use super::health::{Health, HealthError};
@@ -388,6 +390,9 @@ impl ServiceSpec {
             }
             later if self.has_messaging() => {
                 later.extensions.wire_version().max(crate::wire::WIRE_MESSAGING)
+            }
+            later if has_shared_env(&later.containers) => {
+                later.extensions.wire_version().max(crate::wire::WIRE_LARGE_ENV)
             }
             later if !later.extensions.is_empty() => later.extensions.wire_version(),
             later if later.containers.contains("..") && !self.port_ranges().is_empty() => {

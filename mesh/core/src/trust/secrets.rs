@@ -21,7 +21,7 @@ use crate::base::bounded::{Blob, List, Text};
 use crate::base::codec;
 use crate::base::extensions::PAYLOAD_BYTES_MAX;
 use crate::base::id::{Digest16, Keypair, NodeId};
-use crate::service::containers::CONTAINERS_BYTES_MAX;
+use crate::service::containers::{CONTAINERS_BYTES_MAX, has_shared_env};
 use crate::service::spec::{ENV_MAX, LARGE_ENV, ServiceSpec, Word};
 
 /// The largest encrypted part, bytes.
@@ -109,7 +109,7 @@ impl ServiceSpec {
         }
 
         // The master cannot look into the encrypted part, so the empty extension tells it which boards can read that.
-        if large_env.is_some() {
+        if large_env.is_some() || has_shared_env(&self.later.containers) {
             self.later.extensions.set(LARGE_ENV, Some(Vec::new())).map_err(|_| TooLong)?;
         }
         let containers = core::mem::replace(&mut self.later.containers, outline);
