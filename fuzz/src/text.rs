@@ -1,10 +1,12 @@
-//! Fuzzes lines of text: tables of mounts, settings, the hiding of values, and experiments.
+//! Fuzzes lines of text: tables of mounts, settings, units, the hiding of values, and experiments.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a finding")]
 
 use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
 
-use hedgerow::orders::{Statement, decode};
+use hedgerow::orders::{Bytes, Millis, Statement, decode};
+use hedgerow_compose::units::{bytes, duration};
 use hedgerow_sys::mounts::{Entry, Mount};
 
 use crate::group::{Parser, texts};
@@ -27,6 +29,7 @@ pub(crate) const PARSERS: &[Parser] = &[
     crate::program::SCRIPT,
     #[cfg(not(test))]
     crate::program::TRACE,
+    ("units", units, || texts(&["1h 30.5min", "1.5 GiB", "+7d", "0"])),
 ];
 
 /// A path with any bytes comes back from both tables, even behind malformed lines.
@@ -64,6 +67,27 @@ fn utf16(data: &[u8]) {
     for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
         let bytes = Vec::from_iter(marked.encode_utf16().flat_map(bytes_of));
         assert_eq!(decode("file", &bytes).ok(), decode("file", marked.as_bytes()).ok());
+    }
+}
+
+/// An amount comes back from its smallest unit, durations add up, and a service file reads the same as a compose file.
+fn units(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    if let Some(time) = duration(&text) {
+        assert_eq!(duration(&format!("{}ns", time.as_nanos())), Some(time));
+        if text.trim().ends_with(char::is_alphabetic) {
+            assert_eq!(duration(&format!("{text} 1s")), time.checked_add(Duration::from_secs(1)));
+        }
+    }
+    if let Some(size) = bytes(&text) {
+        assert_eq!(bytes(&format!("{size} B")), Some(size));
+    }
+    if let Ok(Bytes(size)) = text.parse() {
+        assert_eq!(bytes(&text), Some(size));
+    }
+    if let Ok(Millis(millis)) = text.parse() {
+        let (exact, rounded) = (duration(&text).unwrap(), Duration::from_millis(millis.into()));
+        assert!(exact <= rounded && rounded < exact + Duration::from_millis(1));
     }
 }
 

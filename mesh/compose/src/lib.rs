@@ -23,7 +23,8 @@ mod resolved;
 mod service;
 mod settings;
 mod survey;
-mod units;
+#[doc(hidden)]
+pub mod units;
 mod variables;
 mod volumes;
 mod warnings;

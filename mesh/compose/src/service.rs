@@ -10,7 +10,7 @@ use hedgerow_core::service::containers::{
 use crate::error::ComposeError;
 use crate::keys::{HEALTH, SERVICE};
 use crate::mounts::{Paths, size_of};
-use crate::units::milliseconds;
+use crate::units::duration;
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
 use crate::{builds, env_file, limits, messaging, words};
@@ -408,6 +408,7 @@ fn health_times(node: &Node) -> Result<ContainerHealth, ComposeError> {
 
 fn time(node: &Node) -> Result<u64, ComposeError> {
     let text = node.text()?;
-    milliseconds(text)
+    duration(text)
+        .and_then(|time| u64::try_from((time.as_micros() + 500) / 1000).ok())
         .ok_or_else(|| node.error(format!("`{text}` must be a time with a unit, such as `30s`")))
 }

@@ -1,8 +1,9 @@
-//! Times and sizes in service files: `"500ms"`, `"1s"`, `"256 MiB"`.
+//! Times and sizes in service files, settings and flags: the ranges and errors around [`units`].
 
 use std::fmt;
 use std::str::FromStr;
 
+use hedgerow_compose::units;
 use serde::{Deserialize, Deserializer, de};
 
 /// A time in milliseconds.
@@ -44,10 +45,11 @@ impl FromStr for Millis {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
         let wrong =
             if text.parse::<u64>().is_ok() { AmountError::NoUnit } else { AmountError::Time };
-        let millis = sum(text, &units).ok_or_else(|| wrong(text.to_owned()))?;
+        let time = units::duration(text).ok_or_else(|| wrong(text.to_owned()))?;
+        // Rounded up, because 0 often means "never".
+        let millis = time.as_nanos().div_ceil(1_000_000);
         u32::try_from(millis).map(Self).map_err(|_| AmountError::TooLong(text.to_owned()))
     }
 }
@@ -81,8 +83,10 @@ impl FromStr for Bytes {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("B", 1)];
-        scaled(text, &units).map(Self).ok_or_else(|| AmountError::Size(text.to_owned()))
+        // Whoever writes `memory = "512"` does not mean bytes.
+        let size =
+            units::bytes(text).filter(|size| *size == 0 || text.contains(char::is_alphabetic));
+        size.map(Self).ok_or_else(|| AmountError::Size(text.to_owned()))
     }
 }
 
@@ -121,27 +125,6 @@ impl TryFrom<String> for Bytes {
     }
 }
 
-/// Several amounts in a row, as in `1h30m`.
-fn sum(mut text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let (is_digit, mut total) = (|c: char| c.is_ascii_digit(), 0_u64);
-    loop {
-        let rest = text.trim_start_matches(is_digit).trim_start_matches(|c| !is_digit(c));
-        total = total.checked_add(scaled(&text[..text.len() - rest.len()], units)?)?;
-        if rest.is_empty() {
-            return Some(total);
-        }
-        text = rest;
-    }
-}
-
-/// A whole number times one of `units`.
-fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let (number, unit) = text.split_at(text.len() - digits.len());
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit.trim())?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,7 +151,15 @@ mod tests {
         let size = |text: &str| text.parse::<Bytes>().ok().map(|size| size.0);
         assert_eq!(size("256 MiB"), Some(256 << 20));
         assert_eq!(size("1GiB"), Some(1 << 30));
-        for wrong in ["", "1", "s", "-1s", "1.5s", "1 day", "99999999999999999999s", "1é", "50d"] {
+        assert_eq!(
+            [size("512M"), size("2GB"), size("0")],
+            [Some(512 << 20), Some(2 << 30), Some(0)]
+        );
+        assert_eq!(
+            [time("1.5s"), time("7d"), time("1us")],
+            [Some(1_500), Some(604_800_000), Some(1)]
+        );
+        for wrong in ["", "1", "s", "-1s", "99999999999999999999s", "1é", "50d"] {
             assert!(time(wrong).is_none() && size(wrong).is_none(), "{wrong}");
         }
     }

@@ -154,19 +154,11 @@ impl FromStr for Lifetime {
             return Ok(Self::Never);
         }
         let wrong = || "a time looks like 30m, 24h or 7d, or is `never`".to_owned();
-        let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-        let unit = match &text[digits.len()..] {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3_600,
-            "d" => 86_400,
-            _ => return Err(wrong()),
-        };
-        let count: u64 = digits.parse().map_err(|_| wrong())?;
-        match count.checked_mul(unit) {
-            Some(seconds @ 1..=LIFETIME_MAX_SECONDS) => Ok(Self::Seconds(seconds)),
-            Some(0) | None => Err(wrong()),
-            Some(_) => Err("more than ten years: write `never` if you mean that".to_owned()),
+        let time = hedgerow_compose::units::duration(text).ok_or_else(wrong)?;
+        match u64::try_from(time.as_nanos().div_ceil(1_000_000_000)) {
+            Ok(seconds @ 1..=LIFETIME_MAX_SECONDS) => Ok(Self::Seconds(seconds)),
+            Ok(0) => Err(wrong()),
+            _ => Err("more than ten years: write `never` if you mean that".to_owned()),
         }
     }
 }
@@ -184,10 +176,9 @@ mod tests {
         let parse = |text: &str| text.parse::<Lifetime>().ok();
         assert_eq!(parse("24h"), Some(Lifetime::Seconds(86_400)));
         assert_eq!(parse("7d"), Some(Lifetime::Seconds(604_800)));
+        assert_eq!(parse("1.5 days"), parse("1d12h"));
         assert_eq!(parse("never"), Some(Lifetime::Never));
-        for wrong in
-            ["", "7", "d", "0d", "-1h", "7 d", "7days", "99999999999999999999d", "7é", "3651d"]
-        {
+        for wrong in ["", "7", "d", "0d", "-1h", "99999999999999999999d", "7é", "3651d"] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

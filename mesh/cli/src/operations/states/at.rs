@@ -47,8 +47,13 @@ fn read(text: &str, now: &ZonedDateTime) -> Option<At> {
         // "23:00" in the morning is the one of yesterday.
         if today > *now { today.checked_sub(1.day()).ok()?.timestamp() } else { today.timestamp() }
     } else {
-        let span = text.ends_with("ago").then(|| text.parse::<Span>().ok())??;
-        now.checked_add(span).ok()?.timestamp()
+        // The calendar comes first, because it knows months, and days with a change of the clock.
+        let length = text.strip_suffix("ago")?;
+        let earlier = match text.parse::<Span>() {
+            Ok(span) => now.checked_add(span),
+            Err(_) => now.checked_sub(hedgerow_compose::units::duration(length)?),
+        };
+        earlier.ok()?.timestamp()
     };
     u64::try_from(time.as_second()).ok().map(At::Time)
 }
@@ -95,6 +100,7 @@ mod tests {
             assert_eq!(reads(text), two, "{text}");
         }
         assert_eq!(reads("16:00"), unix(16, 0) - 86_400, "it is not 16:00 yet");
+        assert_eq!(reads("1.5d ago"), reads("36h ago"));
         assert_eq!(reads("2 days ago"), unix(15, 30) - 2 * 86_400);
         assert_eq!(reads("2026-12-22"), unix(0, 0) - 86_400);
         let state = CheckpointId { epoch: Epoch(16), seq: 3 };
