@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::error::{ComposeError, Place};
-use crate::file::read_text;
+use crate::file::{Decoded, read_text};
 use crate::mounts::Paths;
 use crate::variables::{Expansion, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
 
 const SYNTAX_ERROR: &str = "this line must have the form `NAME=value`";
+/// A guess at the encoding could silently change a password.
+const ENCODING_ERROR: &str = "this variable is not UTF-8 text: save the file as UTF-8";
 
 type Values = BTreeMap<String, String>;
 
@@ -48,18 +50,23 @@ pub(crate) fn of_service(
 }
 
 /// The text of the file, with all line endings converted to `\n`.
-fn lines_of(path: &Path, outer: &Variables<'_>) -> Result<String, ComposeError> {
-    let text = read_text(path, true, outer.budget)?;
-    Ok(text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n"))
+fn lines_of(path: &Path, outer: &Variables<'_>) -> Result<Decoded, ComposeError> {
+    let Decoded { text, is_lossy } = read_text(path, true, outer.budget)?;
+    let text = text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n");
+    Ok(Decoded { text, is_lossy })
 }
 
 /// `format: raw`: all that follows the `=` is the value.
 fn add_raw(path: &Path, outer: &Variables<'_>, found: &mut Values) -> Result<(), ComposeError> {
-    for (text, line) in lines_of(path, outer)?.lines().map(str::trim_start).zip(1..) {
+    let file = lines_of(path, outer)?;
+    for (text, line) in file.text.lines().map(str::trim_start).zip(1..) {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
         let at = Place { line, column: 1, ..Place::of_file(path) };
+        if file.has_lost(text) {
+            return Err(at.error(ENCODING_ERROR));
+        }
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (text, outer.get(text)),
@@ -80,7 +87,8 @@ pub(crate) fn add(
     found: &mut Values,
     warnings: &mut Warnings,
 ) -> Result<(), ComposeError> {
-    let text = lines_of(path, outer)?;
+    let file = lines_of(path, outer)?;
+    let text = &file.text;
     let mut rest = text.trim_start();
     let (mut line, mut counted) = (1, 0);
     while !rest.is_empty() {
@@ -101,7 +109,7 @@ pub(crate) fn add(
         let is_name_char =
             |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
         if name.is_empty() || !name.chars().all(is_name_char) {
-            return Err(at.error(SYNTAX_ERROR));
+            return Err(at.error(if file.has_lost(name) { ENCODING_ERROR } else { SYNTAX_ERROR }));
         }
         let value = match after.strip_prefix(['=', ':']) {
             // A name without a value inherits the value from `outer`.
@@ -113,6 +121,9 @@ pub(crate) fn add(
                 let problem = |problem| at.error(format!("`{name}`: {problem}"));
                 let is_quoted = after.trim_start_matches(is_space).starts_with(['"', '\'']);
                 let (raw, after) = value(after).map_err(problem)?;
+                if file.has_lost(&raw) {
+                    return Err(at.error(ENCODING_ERROR));
+                }
                 if !is_quoted && raw.starts_with('#') {
                     let text =
                         "has the comment as its value, as with Docker: for an empty value, write";

@@ -1,5 +1,6 @@
-//! Reads a text file in UTF-8 or UTF-16.
+//! Reads a text file in UTF-8 or UTF-16. The comments in a file of variables may have any encoding.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,20 @@ use crate::error::{ComposeError, Place};
 /// Maximum size of a file, bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// The text of a file, without a byte-order mark.
+pub(crate) struct Decoded {
+    pub(crate) text: String,
+    /// Whether U+FFFD stands for bytes that are not UTF-8. Only a file of variables can have such bytes.
+    pub(crate) is_lossy: bool,
+}
+
+impl Decoded {
+    /// Whether this part of the text may differ from what its author wrote.
+    pub(crate) fn has_lost(&self, part: &str) -> bool {
+        self.is_lossy && part.contains(char::REPLACEMENT_CHARACTER)
+    }
+}
+
 /// A file that a project was read from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -25,21 +40,21 @@ pub struct Source {
     pub is_env: bool,
 }
 
-/// Returns the text of the file without a byte-order mark, and records the file as a source of the project.
+/// Returns the text of the file, and records the file as a source of the project.
 pub(crate) fn read_text(
     path: &Path,
     is_env: bool,
     budget: &Budget,
-) -> Result<String, ComposeError> {
-    let (text, path) = (decoded(path, budget)?, crate::files::absolute(path)?);
+) -> Result<Decoded, ComposeError> {
+    let (file, path) = (decoded(path, is_env, budget)?, crate::files::absolute(path)?);
     let mut sources = budget.sources.borrow_mut();
     if sources.iter().all(|it| it.path != path) {
-        sources.push(Source { path, text: text.clone(), is_env });
+        sources.push(Source { path, text: file.text.clone(), is_env });
     }
-    Ok(text)
+    Ok(file)
 }
 
-fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
+fn decoded(path: &Path, is_env: bool, budget: &Budget) -> Result<Decoded, ComposeError> {
     let at = Place::of_file(path);
     let mut bytes = Vec::new();
     if let Disk::Pasted(pasted) = &budget.disk {
@@ -58,11 +73,18 @@ fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
     }
     budget.spend_at(bytes.len(), &at)?;
     // An odd last byte of UTF-16 is ignored.
-    let text = match decode_utf16(&bytes[..bytes.len() / 2 * 2]) {
-        Some(characters) => characters.collect::<Result<String, _>>().ok(),
-        None => std::str::from_utf8(&bytes)
-            .ok()
-            .map(|text| text.strip_prefix('\u{feff}').unwrap_or(text).to_owned()),
+    let file = match decode_utf16(&bytes[..bytes.len() / 2 * 2]) {
+        Some(characters) => {
+            let text = characters.collect::<Result<String, _>>().ok();
+            text.map(|text| Decoded { text, is_lossy: false })
+        }
+        None => {
+            let text = String::from_utf8_lossy(
+                bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes),
+            );
+            let is_lossy = matches!(text, Cow::Owned(_));
+            (is_env || !is_lossy).then(|| Decoded { text: text.into_owned(), is_lossy })
+        }
     };
-    text.ok_or_else(|| at.error("this file is not UTF-8 text: save it as UTF-8"))
+    file.ok_or_else(|| at.error("this file is not UTF-8 text: save it as UTF-8"))
 }

@@ -122,7 +122,7 @@ impl Loader<'_> {
         }
         let file = Arc::from(path);
         let documents =
-            yaml::parse(&file, &file::read_text(path, false, self.budget)?, self.budget)?;
+            yaml::parse(&file, &file::read_text(path, false, self.budget)?.text, self.budget)?;
         self.folders.0.push((file, folder.to_owned()));
         Ok(documents)
     }

@@ -297,3 +297,21 @@ fn the_default_apparmor_profile_is_named_only_where_an_old_order_gets_none() {
         assert_eq!(all[0].options().apparmor.as_deref(), expected, "{lines}");
     }
 }
+
+#[test]
+fn a_file_of_variables_may_have_latin_1_only_in_its_comments() {
+    let read_env = |format: &str, content: &[u8]| {
+        let temp = temp_dir();
+        let path = temp.path().join("compose.yaml");
+        fs::write(&path, service(&format!("env_file: [{{path: .env{format}}}]"))).unwrap();
+        fs::write(temp.path().join(".env"), content).unwrap();
+        let compose = hedgerow_compose::read(&path, &|_| None, &Options::default());
+        compose.map(|it| it.containers.containers[0].env["A"].clone()).map_err(|it| it.to_string())
+    };
+    assert_eq!(read_env("", b"A=1 # K\xfcche\nB='2' # \xe4\n").unwrap(), "1");
+    for format in ["", ", format: raw"] {
+        assert_eq!(read_env(format, b"# K\xfcche\r\nA=\xc3\xbc\r\n").unwrap(), "ü");
+        let error = read_env(format, b"# K\xfcche\nA=K\xfcche\n").unwrap_err();
+        assert!(error.contains(".env:2:1: this variable is not UTF-8"), "{error}");
+    }
+}
