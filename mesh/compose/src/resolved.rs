@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use hedgerow_core::words::plain::clean;
+
 use crate::budget::Budget;
 use crate::error::ComposeError;
 use crate::files::Files;
@@ -152,10 +154,21 @@ fn scalar(text: &str) -> String {
     let escaped = text.chars().map(|it| match it {
         '"' | '\\' => format!("\\{it}"),
         '\n' => "\\n".to_owned(),
-        _ if it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}') => {
+        // The output for a terminal would drop an invisible character, such as the joiner in an emoji.
+        _ if clean(&it.to_string()).is_empty() || matches!(it, '\u{fffe}' | '\u{ffff}') => {
             format!("\\u{:04x}", u32::from(it))
         }
         _ => it.to_string(),
     });
     format!("\"{}\"", escaped.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joined_emoji_survives_the_terminal() {
+        assert_eq!(clean(&scalar("👩\u{200d}🌾")), r#""👩\u200d🌾""#);
+    }
 }
