@@ -6,6 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use hedgerow::orders::decode;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::termios::{LocalModes, tcgetattr};
 use zeroize::Zeroizing;
@@ -41,12 +42,12 @@ pub(crate) fn read_new(path: &Path) -> io::Result<Passphrase> {
 }
 
 fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
-    let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX + 1));
-    if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)? > FILE_BYTES_MAX
-    {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
+    if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    Ok(Zeroizing::new(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text).to_owned()))
+    let text = decode(&path.display().to_string(), &bytes);
+    text.map(Zeroizing::new).map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// The sentence for a file from which [`read`] gets nothing.
@@ -56,9 +57,13 @@ pub(crate) fn missing_in(path: &Path) -> String {
 
 /// A hint to append to the error message for a wrong passphrase.
 pub(crate) fn remark(wrong: &str) -> &'static str {
-    match wrong.trim() == wrong {
-        true => "",
-        false => ". The given passphrase begins or ends with a space, which counts as a part of it",
+    if wrong.trim() != wrong {
+        ". The given passphrase begins or ends with a space, which counts as a part of it"
+    } else if !wrong.is_ascii() {
+        ". Computers store a letter with an accent in two ways, which count as different. Type the passphrase instead of \
+         copying it, or convert its file with `uconv -x nfc` or `uconv -x nfd`"
+    } else {
+        ""
     }
 }
 
@@ -112,5 +117,17 @@ mod tests {
             assert_eq!(*read(&path).unwrap(), first);
             assert_eq!(read_new(&path).is_ok_and(|new| *new == first), is_accepted, "{text}");
         }
+    }
+
+    #[test]
+    fn utf_16_is_read_and_other_encodings_get_advice() {
+        let folder = hedgerow_testkit::temp_dir();
+        let path = folder.path().join("phrase");
+        let units = "\u{feff}Küche\r\n".encode_utf16();
+        std::fs::write(&path, Vec::from_iter(units.flat_map(u16::to_le_bytes))).unwrap();
+        assert_eq!(*read_new(&path).unwrap(), "Küche");
+        std::fs::write(&path, b"K\xfcche\n").unwrap();
+        assert!(read(&path).unwrap_err().to_string().contains("Save it as UTF-8"));
+        assert!(remark("Ku\u{308}che").contains("accent") && remark("kitchen").is_empty());
     }
 }
