@@ -1,6 +1,7 @@
 //! Where a repository is, and its files there.
 
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,6 +42,13 @@ impl Target {
 
     /// As [`Target::parse`], with other [variables](Target::variables) than those of this process.
     pub fn parse_with(typed: &Path, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
+        if let Some(text) = typed.to_str().filter(|text| looks_like_computer(text)) {
+            let why = format!(
+                "this looks like a computer, but a target there is USER@HOST:FOLDER. Mount a Windows share first, and name its \
+                 folder. For a folder of that name, write ./{text}"
+            );
+            return Err(Error::Target(typed.to_owned(), why));
+        }
         let parts = typed.to_str().and_then(|it| it.split_once(':'));
         let parts = parts.filter(|(first, _)| !first.contains('/') && !Repository::exists(typed));
         let Some((first, rest)) = parts else { return Ok(Self::folder(typed)) };
@@ -182,6 +190,14 @@ impl Target {
     }
 }
 
+/// Whether this is `me@nas`, `\\nas\backup` or an IP address. As a new folder, it would leave the backup on this computer.
+fn looks_like_computer(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    let is_login = first.find('@').is_some_and(|at| at > 0) && !first.contains(':');
+    (is_login || first.starts_with('\\') || first.parse::<IpAddr>().is_ok())
+        && !Path::new(first).exists()
+}
+
 /// The destination for `ssh`, and the folder. `text` is `first:rest`.
 fn sftp_address<'a>(first: &str, rest: &'a str, text: &'a str) -> Option<(String, &'a str)> {
     let (host, folder) = match (first, rest.strip_prefix("//")) {
@@ -208,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_target_is_a_folder_or_a_computer_or_is_refused() {
-        for folder in ["./me@nas:a", "/mnt/12:30", "usb"] {
+        for folder in ["./me@nas:a", "/mnt/12:30", "usb", "./me@nas", "usb/me@nas", "@backups"] {
             assert!(Target::parse(folder.as_ref()).unwrap().is_folder());
         }
         for wrong in [
@@ -217,6 +233,11 @@ mod tests {
             "https://a/b",
             "D:\\a",
             "nas:",
+            "me@nas",
+            "me@nas/backup",
+            r"\\nas\backup",
+            "192.168.1.5",
+            "fd00::5",
             "-oA=b:c",
             "s3://",
             "s3://a/../b",
