@@ -120,7 +120,7 @@ impl Draft {
 impl<'a> PackSetWriter<'a> {
     /// Refuses data with more chunks than a pack set holds. Call it first, so that no long transfer fails at its end.
     pub fn check_capacity(chunks: u64) -> Result<()> {
-        let why = "one instance has more than 512 GiB of data. Save it with `export`";
+        let why = "one instance has more than 512 GiB of data. Save it with `export`, or split its volumes among several services";
         if chunks < PACK_SET_BLOBS_MAX as u64 { Ok(()) } else { Err(Error::TooLarge(why)) }
     }
 
