@@ -175,6 +175,10 @@ async fn give_to_all(Order { session, spec, draft, .. }: Order<'_>) -> Result<St
 /// Call it after the order: whether a memory limit works depends on the boards that the master has chosen.
 async fn warn_of_settings(session: &Session, spec: &ServiceSpec) {
     memory_limits::warn(session, spec, false).await;
+    warn_of_schedule(session, spec);
+}
+
+pub(super) fn warn_of_schedule(session: &Session, spec: &ServiceSpec) {
     let schedule = spec.later.job.as_ref().and_then(|job| job.schedule.as_ref());
     if let Some(text) = schedule.and_then(|schedule| calendar::step_warning(&schedule.cron)) {
         session.warn(&text);

@@ -216,3 +216,12 @@ fn the_job_of_a_revoked_operator_reads_nothing_until_it_is_ordered_again() {
     founder.json(&["run", &on("founder", job)]);
     founder.json(&["restart", "dump"]);
 }
+
+#[test]
+fn a_dry_run_warns_of_a_step_that_cron_does_not_count() {
+    let board = Board::founder(HEDGEROW);
+    let job =
+        file(&board, "name = 'a'\ncommand = ['true']\nschedule = '*/90 * * * *'\ntimeout = '1.5h'");
+    let preview = board.json(&["run", "--dry-run", &job]).to_string();
+    assert!(preview.contains("the step of `*/90`"), "{preview}");
+}

@@ -45,6 +45,7 @@ impl Orders {
             encrypted.digest()
         };
         let Order { spec, draft, .. } = order;
+        run::warn_of_schedule(&dry, &spec);
         let conflicts = everywhere::refuse_conflicts(&dry, &spec, is_everywhere).await;
         conflicts.or_else(|error| dry.refuse(error))?;
 
