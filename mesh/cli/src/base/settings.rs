@@ -222,6 +222,21 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
     })
 }
 
+/// A warning for each label that is a valid setting, too. A line below `[labels]` belongs to that table.
+pub(crate) fn misplaced_labels(home: &Home) -> Vec<String> {
+    let path = home.path().join(FILE);
+    let labels = read(&path).ok().and_then(|file| file.labels).unwrap_or_default();
+    let lines = labels.iter().map(|(key, value)| format!("{key} = \"{value}\""));
+    let settings = lines.filter(|line| toml::from_str::<File>(line).is_ok());
+    let warning = |line| {
+        format!(
+            "{}: `{line}` is below `[labels]`, so it is only a label. To use it as a setting, move it above the first table",
+            path.display()
+        )
+    };
+    settings.map(warning).collect()
+}
+
 /// The size of the board, as far as it is set.
 ///
 /// # Errors

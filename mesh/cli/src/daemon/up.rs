@@ -123,6 +123,9 @@ async fn serve(
     // Before the node starts, so that no published port takes the address.
     let api = bind_api(context, &home, flags)?;
     let settings = settings::resolve(&home, flags.clone(), ticket)?;
+    for warning in settings::misplaced_labels(&home) {
+        tracing::warn!(target: LOG_TARGET, "{warning}");
+    }
     let (announce, federation) = (settings.announce.clone(), Federation::default());
     let preset = settings.preset;
     let mut node =

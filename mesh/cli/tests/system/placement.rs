@@ -128,3 +128,12 @@ fn a_board_runs_64_instances_and_says_what_to_do_about_more() {
     let refused = run(&boards[0], "more", "");
     assert!(refused.code != Some(0) && refused.err.contains("one compose file"), "{refused:?}");
 }
+
+#[test]
+fn a_setting_below_the_labels_gets_a_warning() {
+    let mut boards = Vec::new();
+    add_board(&mut boards, "memory = '1.5GB'\n[labels]\nclass = 'edge'\npreset = 'lan'");
+    let log = boards[0].log();
+    assert!(log.contains("`preset = \"lan\"` is below `[labels]`"), "{log}");
+    assert!(!log.contains("`class = "), "{log}");
+}

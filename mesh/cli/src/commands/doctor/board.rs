@@ -58,6 +58,7 @@ pub(super) fn agent(board: &Board) -> Vec<Finding> {
     if let Err(failure) = &board.settings {
         found.push(Finding::missing(failure.message.clone()));
     }
+    found.extend(settings::misplaced_labels(&Home::at(home)).into_iter().map(Finding::weak));
     for mistake in settings::alerts(&Home::at(home)).map(|it| it.skipped).unwrap_or_default() {
         found.push(Finding::missing(format!("{}:{mistake}", home.join(settings::FILE).display())));
     }
