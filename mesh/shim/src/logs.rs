@@ -22,7 +22,7 @@ use super::instance::Files;
 /// Longest piece of a line.
 pub const LINE_BYTES_MAX: usize = 4 * 1024;
 /// Longest file.
-pub const FILE_BYTES_MAX: u64 = 256 * 1024;
+pub const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The number of files of one log: the current file and the rotated ones.
 pub const FILES_MAX: u32 = 4;
 /// The separator between the name of a container and its line.
@@ -257,7 +257,7 @@ mod tests {
     fn a_flood_stays_within_the_files() {
         let dir = hedgerow_testkit::temp_dir();
         let mut logs = Logs::open(dir.path(), &[]);
-        for _ in 0..200 {
+        for _ in 0..500 {
             logs.take(Stream::Out, "\n".repeat(1_000).as_bytes());
             logs.take(Stream::Err, &[b'y'; 10_000]);
         }

@@ -233,7 +233,7 @@ fn ports_are_free_and_different() {
 fn the_size_of_the_logs_is_limited() {
     let board = Board::new();
     let mut handle = board
-        .start("echo first; echo bad >&2; head -c 300000 /dev/zero | tr '\\0' '\\n'; echo last");
+        .start("echo first; echo bad >&2; head -c 700000 /dev/zero | tr '\\0' '\\n'; echo last");
     let log = handle.files().log();
     assert_eq!(wait_exit(&mut handle).how, Termination::Code(0));
     // As long as output is being written, the folder is locked.
@@ -246,6 +246,6 @@ fn the_size_of_the_logs_is_limited() {
             total += entry.metadata().unwrap().len();
         }
     }
-    assert!(total <= 4 * 256 * 1024, "{total} bytes of logs");
+    assert!(total <= 16 << 20, "{total} bytes of logs");
     assert!(fs::read_to_string(log).unwrap().ends_with(" out last\n"), "the newest output is kept");
 }

@@ -11,9 +11,9 @@ use crate::harness::follow::Follow;
 use crate::harness::program::{FailsWith as _, HEDGEROW};
 use crate::update::{RELEASE_0_3, released};
 
-/// A service that prints numbered lines. With a large `WIDTH`, the lines fill one log file in about a second.
+/// A service that prints numbered lines. Its first run begins with `PADDING` bytes, which can nearly fill one log file.
 const COUNTS: &str = r#"
-command = ["sh", "-c", "trap 'echo saved; exit' TERM; read run < /proc/sys/kernel/random/uuid; while sleep 0.05; do i=$((i+1)); printf 'count %s %s %*s\n' $run $i $WIDTH x; done"]
+command = ["sh", "-c", "trap 'echo saved; exit' TERM; [ -z $PADDING ] || [ -e padded ] || { : >padded; printf '%*s\n' $PADDING x; }; read run < /proc/sys/kernel/random/uuid; while sleep 0.05; do i=$((i+1)); printf 'count %s %s %*s\n' $run $i $WIDTH x; done"]
 restart = { max = 1, within = "600s" }
 "#;
 
@@ -37,7 +37,8 @@ fn assert_log_ends_with_saved(board: &Board) {
 #[test]
 fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_the_service() {
     let (founder, mut guest) = founder_and_guest();
-    run(&founder, "talks", 3_000, "place.constraints = ['node.hostname == guest']").json();
+    let keys = "env.PADDING = '3950000'\nplace.constraints = ['node.hostname == guest']";
+    run(&founder, "talks", 3_000, keys).json();
     // The guest has no operator's key.
     let mut all = [&founder, &guest].map(|board| Follow::start(board, &["talks"]));
     all.iter().for_each(|follow| follow.until_runs(1));

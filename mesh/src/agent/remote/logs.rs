@@ -40,6 +40,8 @@ pub use self::HEARTBEAT_INTERVAL as SIGN_OF_LIFE;
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
+/// The search for the last lines of a log first reads only this much. Most readers want no more.
+const TAIL_BYTES: u64 = 512 * 1024;
 
 /// Maximum number of streams that follow a log. A board serves 24 streams of a peer, and other commands need some of
 /// them.
@@ -215,7 +217,7 @@ impl Reader {
 
     /// The positions at which a reader without marks begins.
     fn first_marks(&self) -> io::Result<Marks> {
-        let Query { tail, ago_ms, joins, .. } = self.query;
+        let Query { tail, ago_ms, .. } = self.query;
         let from = ago_ms.map(|ms| utc(unix_ms().saturating_sub(ms))).unwrap_or_default();
         let (newest, mut marks) = (newest(&self.folders), Marks::default());
         for folder in &self.folders {
@@ -224,24 +226,38 @@ impl Reader {
                 continue;
             }
             for log in self.logs(folder) {
-                let (mut cursor, _) = Cursor::open(&log.path, None, joins)?;
-                let (mut before, mut starts) = (None, VecDeque::new());
-                while let Some((line, mark)) = cursor.next()? {
-                    if self.query.admits(&line, log.holds) && Line::of(&line).time >= &*from {
-                        starts.push_back(before);
-                        starts.drain(..starts.len().saturating_sub(wanted));
-                    }
-                    before = Some(mark);
-                }
-                let start = starts.front().copied().unwrap_or(before);
+                let (start, count) = self.tail(&log, wanted, &from)?;
                 marks.0.extend(start.map(|mark| (log.key, mark)));
                 // The lines of an earlier release are in the common log, which comes last.
                 if self.query.container.is_some() {
-                    wanted -= starts.len();
+                    wanted -= count;
                 }
             }
         }
         Ok(marks)
+    }
+
+    /// The position before the last `wanted` lines that are not older than `from`, and the number of those lines.
+    fn tail(&self, log: &Log, wanted: usize, from: &str) -> io::Result<(Option<Mark>, usize)> {
+        let mut bytes = TAIL_BYTES;
+        loop {
+            let (mut cursor, _) = Cursor::open(&log.path, None, self.query.joins)?;
+            let mut before = cursor.skip_to_last(bytes)?;
+            let (mut has_all, mut starts) = (before.is_none(), VecDeque::new());
+            while let Some((line, mark)) = cursor.next()? {
+                let time = Line::of(&line).time;
+                if self.query.admits(&line, log.holds) && time >= from {
+                    starts.push_back(before);
+                }
+                has_all |= starts.len() > wanted || !time.is_empty() && time < from;
+                starts.drain(..starts.len().saturating_sub(wanted));
+                before = Some(mark);
+            }
+            if has_all {
+                return Ok((starts.front().copied().unwrap_or(before), starts.len()));
+            }
+            bytes = bytes.saturating_mul(8);
+        }
     }
 
     /// The logs in a folder that may have wanted lines.

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use hedgerow_shim::logs::{FILE_BYTES_MAX, FILES_MAX, LINE_BYTES_MAX, older};
+use hedgerow_shim::logs::{FILES_MAX, LINE_BYTES_MAX, older};
 use serde::{Deserialize, Serialize};
 
 /// The length of the time before each line.
@@ -14,6 +14,8 @@ const TIME_BYTES: usize = 24;
 const HEAD_BYTES: usize = TIME_BYTES + " out".len();
 /// Maximum size of a joined line. Further pieces are returned as separate lines.
 const JOINED_BYTES_MAX: usize = 64 * 1024;
+/// A damaged file may have no line break. It is returned in pieces of this size.
+const PIECE_BYTES_MAX: u64 = 256 * 1024;
 /// Maximum attempts to open the files if rotations interfere.
 const TRIES_MAX: usize = 16;
 
@@ -48,6 +50,25 @@ impl Cursor {
         self.files.last().map(|(_, mark)| *mark)
     }
 
+    /// Skips all lines but those in the last `bytes`, and returns the position there. None: nothing was skipped. Only valid
+    /// before the first read of a cursor without a mark.
+    pub(super) fn skip_to_last(&mut self, mut bytes: u64) -> io::Result<Option<Mark>> {
+        for age in 0..self.files.len() {
+            let (file, mark) = &mut self.files[age];
+            let length = file.get_ref().metadata()?.len();
+            if length > bytes {
+                mark.1 = file.seek(SeekFrom::Start(length - bytes))?;
+                // The position is in the middle of a line.
+                mark.1 += file.take(PIECE_BYTES_MAX).skip_until(b'\n')? as u64;
+                let mark = *mark;
+                self.files.truncate(age + 1);
+                return Ok(Some(mark));
+            }
+            bytes -= length;
+        }
+        Ok(None)
+    }
+
     /// The next complete line, and the position after it.
     pub(super) fn next(&mut self) -> io::Result<Option<(String, Mark)>> {
         let Some((mut line, mut mark)) = self.piece()? else { return Ok(None) };
@@ -72,9 +93,9 @@ impl Cursor {
         }
         while let [newer @ .., (file, mark)] = &mut self.files[..] {
             let mut piece = Vec::new();
-            let count = file.take(FILE_BYTES_MAX).read_until(b'\n', &mut piece)? as u64;
+            let count = file.take(PIECE_BYTES_MAX).read_until(b'\n', &mut piece)? as u64;
             let is_complete =
-                piece.pop_if(|last| *last == b'\n').is_some() || count == FILE_BYTES_MAX;
+                piece.pop_if(|last| *last == b'\n').is_some() || count == PIECE_BYTES_MAX;
             // The shim may be writing the last line of the newest file.
             if is_complete || count > 0 && !newer.is_empty() {
                 mark.1 += count;

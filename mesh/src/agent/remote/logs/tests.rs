@@ -107,3 +107,19 @@ fn the_pieces_of_a_long_line_are_joined() {
     let lines = folder.read(&mut Query { joins: true, ..Query::default() }).0;
     assert_eq!(lines, [piece.clone(), piece + "end"]);
 }
+
+#[test]
+fn a_tail_is_exact_however_far_back_it_begins() {
+    let (folder, padding) = (Folder::new(), "x".repeat(4000));
+    for number in 0..400 {
+        if number % 150 == 0 {
+            folder.rotate();
+        }
+        folder.write(None, number, &format!("out {number} {padding}\n"));
+    }
+    for tail in [1, 128, 129, 130, 131, 260, 400] {
+        let lines = folder.read(&mut Query { tail: Some(tail), ..Query::default() }).0;
+        assert_eq!(lines[0], format!("{} {padding}", 400 - tail));
+    }
+    assert!(folder.read(&mut Query { tail: Some(0), ..Query::default() }).0.is_empty());
+}
