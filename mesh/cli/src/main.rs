@@ -66,7 +66,8 @@ fn main() -> ExitCode {
     }
     hedgerow::net::set_build_commit(env!("HEDGEROW_BUILD_COMMIT"));
     completion::answer_shell();
-    let parsed = help::command().try_get_matches().and_then(|it| Args::from_arg_matches(&it));
+    let matches = help::command(std::env::args_os().skip(1)).try_get_matches();
+    let parsed = matches.and_then(|it| Args::from_arg_matches(&it));
     let mut args = parsed.unwrap_or_else(|error| tips::exit(&error));
     if let Command::Doctor { json: true } | Command::Run { json: true, .. } = args.command {
         args.output = Output::Json;

@@ -7,9 +7,15 @@ use crate::args::Args;
 use crate::base::exit::Exit;
 use crate::base::text::{print_stderr, wrap};
 use crate::commands::compose;
+use crate::help;
 
 /// Prints the error of the command line, and ends this process.
 pub(crate) fn exit(error: &Error) -> ! {
+    if let Some(help) = help::instead_of(error) {
+        print_stderr(help.trim_end());
+        std::process::exit(Exit::Usage as i32)
+    }
+
     let Some(tip) = tip(error) else { error.exit() };
     // The tips of clap only look for a similar spelling.
     let text = error.to_string();

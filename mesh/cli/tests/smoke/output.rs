@@ -1,10 +1,41 @@
-//! What commands print about long names and strange files.
+//! The help, and what commands print about long names and strange files.
 
 use std::fs;
+use std::process::Command;
 
 use hedgerow_testkit::{Board, Outcome, temp_dir, until};
 
 use crate::harness::program::HEDGEROW;
+
+/// The exit code of the program, and all that it prints.
+fn printed(words: &[&str], home: Option<&str>) -> (Option<i32>, String) {
+    let mut command = Command::new(HEDGEROW);
+    command.args(words).env_clear().envs(home.map(|home| ("HEDGEROW_HOME", home)));
+    let output = command.output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn the_short_help_fits_one_screen_and_leads_to_all_commands() {
+    let (code, short) = printed(&["-h"], None);
+    assert_eq!(code, Some(0));
+    assert!(short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80), "{short}");
+    assert!(short.contains("`hedgerow --help`") && !short.contains("rebalance"), "{short}");
+    for home in [None, Some("/nowhere")] {
+        assert_eq!(printed(&[], home), (Some(2), short.clone()));
+    }
+
+    let (_, all) = printed(&["--help"], None);
+    assert!(all.contains("\n  rebalance ") && all.contains("--home"), "{all}");
+    assert_eq!(printed(&["help"], None).1, all);
+    for line in short.lines().filter(|line| line.starts_with("  ")) {
+        let name = line.split_whitespace().next().unwrap();
+        assert!(all.contains(&format!("\n  {name} ")), "`{name}` is no command");
+    }
+
+    assert!(printed(&["ps", "-h"], None).1.contains("--home"));
+    assert!(!printed(&["ticket"], Some("/nowhere")).1.contains("Common commands"));
+}
 
 #[test]
 fn long_names_are_not_cut_and_bad_files_get_clear_errors() {
