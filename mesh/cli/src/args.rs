@@ -356,7 +356,9 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// List the services with their boards and containers.
+    /// List the services with their boards, and whether they are protected.
+    ///
+    /// A healthy service has one line. With names or --verbose, it also shows all containers, ports and copies.
     Ps(PsArgs),
     /// Show the CPU, memory and clients of services, or the load of boards.
     ///

@@ -14,7 +14,8 @@ use hedgerow_core::base::id::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::service::{
-    Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, loss, wants_no_standby,
+    Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, loss, readiness,
+    wants_no_standby,
 };
 
 /// The result of an order, for programs and for people.

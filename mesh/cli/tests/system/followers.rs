@@ -131,7 +131,9 @@ fn a_follower_that_is_cut_off_delays_no_fsync_and_is_reported_until_it_has_caugh
         entry(&sites.boards[standby], "follower-behind").is_some()
     });
     assert!(sites.listed(standby)["follower"]["lag_ms"].as_u64() > Some(4000));
-    assert_contains(&sites.boards[standby].text(&["ps"]).prose(), &["follower pi-2", "behind"]);
+    for command in [&["ps"][..], &["ps", "a"]] {
+        assert_contains(&sites.boards[standby].text(command).prose(), &["follower pi-2", "behind"]);
+    }
 
     assert!(sites.lan.plug(OFFICE, true));
     sites.until_followed_by(OFFICE);

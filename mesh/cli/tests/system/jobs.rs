@@ -133,7 +133,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     board.up(&name);
     until("the run is over", || board.instance("once")["job"]["last"]["turn"]["number"] == 3);
     assert_eq!(outside.runs(), ["1", "2", "3"]);
-    assert!(board.text(&["ps"]).prose().contains("last run"));
+    assert!(board.text(&["ps", "once"]).prose().contains("last run"));
 
     outside.set("hang", true);
     let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");

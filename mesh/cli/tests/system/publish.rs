@@ -63,7 +63,8 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
 
     let published = boards[1].status().unwrap()["published"][0].clone();
     assert_eq!((&published["service"], &published["port"]), (&"store".into(), &PORT.into()));
-    assert!(boards[1].text(&["ps"]).out.contains("every board: 28401 (http)"));
+    assert!(boards[1].text(&["ps", "store"]).out.contains("every board: 28401 (http)"));
+    assert!(boards[1].text(&["ps"]).out.contains("  28401  "));
 
     let other = STORE.replace("PROGRAM", "true").replace("\"store\"", "\"other\"");
     fs::write(&file, other).unwrap();

@@ -240,7 +240,9 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let Some(mut cluster) = Cluster::new() else { return };
     cluster.run("count", "");
     let (active, standby) = cluster.protected("count", 1);
-    assert!(cluster.boards[active].text(&["ps"]).prose().contains("loses no fsynced write"));
+    assert!(
+        cluster.boards[active].text(&["ps", "count"]).prose().contains("loses no fsynced write")
+    );
 
     cluster.kill(standby, "up");
     let (active, _) = cluster.protected("count", 1);

@@ -29,7 +29,7 @@ NOT_RUN = {
     "sudo sh release-files/install.sh release-files": "each board starts the agent of PROGRAM; mesh/cli/package/try installs",
 }
 # The pages tell the reader to repeat these commands until the output is as shown. All others run once.
-REPEATED = re.compile(r"sudo hedgerow (ps|status)")
+REPEATED = re.compile(r"sudo hedgerow (ps|ps garden|status)")
 # The exit code of a failed order. A wrong command line and a wrong file have other codes.
 FAILED = 1
 

@@ -84,25 +84,29 @@ pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
     it.is_up() && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
 }
 
+/// Whether the standby could take over. Only for an instance that has one.
+pub(crate) fn readiness(instance: &InstanceView) -> &'static str {
+    match (instance.ready, instance.unable) {
+        _ if instance.service_state() == ServiceState::Unknown => "standby unknown",
+        (true, _) => "standby ready",
+        (false, true) => "standby cannot start it",
+        (false, false) => "standby not ready",
+    }
+}
+
 /// Whether the standby could take over, and the age of its state: `standby ready, 0.4 s old`. Empty without a
 /// standby.
 pub(crate) fn copy(instance: &InstanceView) -> String {
     if instance.standby.is_none() {
         return String::new();
     }
-    let ready = match (instance.ready, instance.unable) {
-        _ if instance.service_state() == ServiceState::Unknown => "standby unknown",
-        (true, _) => "standby ready",
-        (false, true) => "standby cannot start it",
-        (false, false) => "standby not ready",
-    };
     // Without a ready standby, a service with the write log reports only the age of its last full state. That age does
     // not bound the data loss.
     let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync_state().is_none());
     let age = age.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
     let parts = [age, instance.drill.as_ref().map(drill), next];
-    ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
+    readiness(instance).to_owned() + &parts.into_iter().flatten().collect::<String>()
 }
 
 /// Describes the data that would be lost if the active board failed now. Only for a running service with the write log:

@@ -1,5 +1,7 @@
 //! `ps` and `resolve`: the services, and where they can be reached.
 
+mod overview;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow::client::Contact;
@@ -14,6 +16,7 @@ use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::trust::ticket::host_in;
 use serde::Serialize;
 
+use self::overview::Overview;
 use crate::base::client::segment;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -26,7 +29,7 @@ use crate::operations::target::{self, Target};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct PsArgs {
-    /// Only these services or instances.
+    /// Only these services or instances, with their details.
     #[arg(value_name = "SERVICE")]
     targets: Vec<Target>,
     /// No effect: stopped services are always listed.
@@ -88,20 +91,16 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
         }
         let services = match (instances.is_empty(), &status.master) {
             (false, _) => {
-                let is_brief = wanted.is_empty() && instances.len() > IN_FULL_MAX;
-                let table = detailed(
-                    instances,
-                    &status.published,
-                    (&details, &followers),
-                    is_brief,
-                    only_board.is_some(),
-                );
-                let more = is_brief.then(|| {
-                    let ps = context.command("ps SERVICE");
-                    wrap(&format!("`{ps}` also shows healthy containers and ready standbys."), 2)
-                        + "\n"
-                });
-                table.render_dense(text::screen_width()) + &more.unwrap_or_default()
+                let (published, is_only_board) = (&status.published, only_board.is_some());
+                let (details, followers) = (&details, &followers);
+                let table = if wanted.is_empty() && context.verbose == 0 {
+                    let problems = status.problems.as_deref().unwrap_or_default();
+                    Overview { published, problems, details, followers, is_only_board }
+                        .table(instances)
+                } else {
+                    detailed(instances, published, (details, followers), is_only_board)
+                };
+                table.render_dense(text::screen_width())
             }
             (true, Some(_)) => "Nothing runs yet; `hedgerow run FILE` runs a service.\n".to_owned(),
             (true, None) => "No master has told this board yet what runs.\n".to_owned(),
@@ -181,26 +180,22 @@ async fn for_client(context: &Context, gateway: &Contact, resolved: &mut Resolve
 }
 
 const EPOCH_WIDTH: usize = 5;
-/// With more instances than this, `ps` without names omits the details of healthy ones.
-const IN_FULL_MAX: usize = 5;
 
 pub(super) fn table(instances: &[InstanceView]) -> String {
-    detailed(instances, &[], (&BTreeMap::new(), &BTreeMap::new()), false, false)
+    detailed(instances, &[], (&BTreeMap::new(), &BTreeMap::new()), false)
         .render_dense(text::screen_width())
 }
 
-/// Endpoints and reasons can be long, so they share the last column, which is wrapped. `is_brief` omits healthy
-/// details. `is_only_board` omits the lack of a standby, which one line below the table explains.
+/// Endpoints and reasons can be long, so they share the last column, which is wrapped. `is_only_board` omits the lack
+/// of a standby, which one line below the table explains.
 fn detailed(
     instances: &[InstanceView],
     published: &[PublishedView],
     (details, followers): (&BTreeMap<String, Detail>, &BTreeMap<String, FollowerView>),
-    is_brief: bool,
     is_only_board: bool,
 ) -> Table {
     let mut table =
         Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
-    let no_standby = ServiceReason::NoRoomForStandby(NO_OTHER_BOARD.to_owned()).to_string();
     for instance in instances {
         let detail = details.get(&instance.instance);
         // All instances of a service are reached in the same way.
@@ -208,18 +203,15 @@ fn detailed(
             if instance.ordinal == 0 { reach_with(instance, published) } else { Vec::new() };
         last.extend(instance.endpoints.iter().filter(|it| !is_published(instance, it)).cloned());
         let of_process = detail.filter(|it| it.containers.is_empty() && instance.job.is_none());
-        let of_process = of_process.filter(|it| !is_brief || it.restarts > 0);
         last.extend(of_process.and_then(|it| Some(up(it.uptime_ms?) + &restarts(it.restarts))));
         last.extend(job::lines(instance));
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
-        if !(is_brief && has_plain_copy(instance)) {
-            last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
-            let waits = instance.fsync_state() == Some(FsyncState::Waiting);
-            last.extend(loss(instance).filter(|_| !is_only_board || waits));
-        }
+        last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
+        let waits = instance.fsync_state() == Some(FsyncState::Waiting);
+        last.extend(loss(instance).filter(|_| !is_only_board || waits));
         last.extend(followers.get(&instance.instance).map(follower));
-        let why = instance.why.split("; ").filter(|it| !is_only_board || *it != no_standby);
-        last.extend(Some(why.collect::<Vec<_>>().join("; ")).filter(|why| !why.is_empty()));
+        last.extend(reasons(instance, is_only_board));
+
         // After a forced recovery, epochs are long numbers.
         let mut epoch = instance.epoch.to_string();
         if epoch.len() > EPOCH_WIDTH {
@@ -233,17 +225,30 @@ fn detailed(
             epoch,
             last.join("\n"),
         ]);
-        let containers = detail.map_or(&[][..], |it| &it.containers);
-        let width = containers.iter().map(|it| it.name.len()).max().unwrap_or(0);
-        let runs = instance.service_state() == ServiceState::Running;
-        let shown = containers
-            .iter()
-            .filter(|it| runs && instance.job.is_none() || it.state != ContainerState::Stopped);
-        for it in shown.filter(|it| !(is_brief && is_healthy(it))) {
+
+        let all = detail.map_or(&[][..], |it| &it.containers);
+        let width = all.iter().map(|it| it.name.len()).max().unwrap_or(0);
+        for it in containers(instance, all) {
             table.below(&format!("{}/{:width$}  {}", instance.instance, it.name, condition(it)));
         }
     }
     table
+}
+
+/// Why the instance does not run or is not protected, and what else its boards remark.
+fn reasons(instance: &InstanceView, is_only_board: bool) -> Option<String> {
+    let no_standby = ServiceReason::NoRoomForStandby(NO_OTHER_BOARD.to_owned()).to_string();
+    let why = instance.why.split("; ").filter(|it| !is_only_board || *it != no_standby);
+    Some(why.collect::<Vec<_>>().join("; ")).filter(|why| !why.is_empty())
+}
+
+/// The containers to list. A stopped one is news only while the rest of its service runs.
+fn containers<'a>(
+    instance: &InstanceView,
+    all: &'a [ContainerView],
+) -> impl Iterator<Item = &'a ContainerView> {
+    let runs = instance.service_state() == ServiceState::Running && instance.job.is_none();
+    all.iter().filter(move |it| runs || it.state != ContainerState::Stopped)
 }
 
 /// `follower office, 0.3 s behind`.
@@ -257,20 +262,6 @@ fn follower(it: &FollowerView) -> String {
 fn is_published(instance: &InstanceView, endpoint: &str) -> bool {
     let mut ports = instance.published.iter().chain(&instance.bound);
     ports.any(|port| port.split('=').next() == endpoint.split('=').next())
-}
-
-/// Whether the instance is protected, and its copy has no details worth a line.
-fn has_plain_copy(it: &InstanceView) -> bool {
-    it.ready
-        && it.fill.is_none()
-        && it.drill.as_ref().is_none_or(|drill| drill.fault.is_empty())
-        && matches!(it.fsync_state(), Some(FsyncState::Protected) | None)
-}
-
-fn is_healthy(it: &ContainerView) -> bool {
-    let runs = it.state == ContainerState::Running && it.healthy != Some(false);
-    let is_done = it.state == ContainerState::Exited && it.exit_code.unwrap_or(0) == 0;
-    (runs || is_done) && !it.failing && it.restarts == 0
 }
 
 /// `up 3m (healthy), 2 restarts`.
@@ -341,13 +332,12 @@ mod tests {
         }
     }
 
-    fn shown(all: &[InstanceView], is_brief: bool, width: usize) -> String {
-        detailed(all, &[], (&BTreeMap::new(), &BTreeMap::new()), is_brief, false)
-            .render_dense(width)
+    fn shown(all: &[InstanceView], width: usize) -> String {
+        detailed(all, &[], (&BTreeMap::new(), &BTreeMap::new()), false).render_dense(width)
     }
 
     #[test]
-    fn a_healthy_service_takes_one_line_and_a_faulty_one_shows_its_fault() {
+    fn on_a_wide_screen_a_healthy_service_takes_one_line_and_a_faulty_one_shows_its_fault() {
         let healthy = InstanceView {
             instance: "shop".to_owned(),
             state: "running",
@@ -363,16 +353,15 @@ mod tests {
         };
         let unable = [InstanceView { ready: false, unable: true, ..healthy.clone() }];
         let healthy = [healthy];
-        assert_eq!(shown(&healthy, true, 80).lines().count(), 2);
-        let wide = shown(&healthy, false, 160);
+        let wide = shown(&healthy, 160);
         assert!(wide.lines().count() == 2 && wide.contains("loses no fsynced"), "{wide}");
-        let text = shown(&unable, true, 160);
+        let text = shown(&unable, 160);
         assert!(text.contains("cannot start it") && !text.contains("loses no fsynced"), "{text}");
     }
 
     #[test]
     fn the_list_fits_the_screen_whatever_things_are_called() {
-        let text = shown(&[with_long_names()], false, text::WIDTH);
+        let text = shown(&[with_long_names()], text::WIDTH);
         assert!(
             text.lines().all(|line| line.chars().count() <= crate::base::text::WIDTH),
             "{text}"

@@ -83,7 +83,12 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
     until("db is healthy again", || here.text(&["ps"]).out.contains("(healthy), 1 restart\n"));
     let restarts = ["db", "noise", "web"].map(|name| container(here, name)["restarts"].take());
     assert_eq!(restarts, [1, 1, 0]);
-    let ps = here.text(&["ps"]).out;
+    until("only the container that runs again has a line of its own", || {
+        let ps = here.text(&["ps"]).out;
+        ps.contains("5353/udp  standby ready\n") && ps.matches("  shop/").count() == 1
+    });
+    let ps = here.text(&["ps", "-v"]).out;
+    assert!(ps.contains("shop/web"), "{ps}");
     assert_fits_screen(&ps);
     assert!(ps.contains("5353/udp"), "{ps}");
     assert_eq!(ps.lines().filter(|line| line.starts_with("shop")).count(), 1, "{ps}");
