@@ -163,8 +163,7 @@ pub(crate) async fn export(
     let name = &instances::shown(context, name).await;
     let Archived { state, at, doubt, is_incomplete } =
         export::export(context, name, wanted, &file).await?;
-    let of = at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-    let which = format!("{state} of {name}{of}");
+    let which = at::described(state.epoch, state.seq, at);
     let done = Exported {
         done: "exported",
         object: name.to_string(),
@@ -175,13 +174,13 @@ pub(crate) async fn export(
     };
     if !is_stdout(&done.file) {
         context.show(&done, |done| {
-            let comma = if at.is_some() { "," } else { "" };
-            text::wrap(&format!("Snapshot {which}{comma} is in {}.", done.file.display()), 2)
+            text::wrap(&format!("{} has the data of {name} from {which}.", done.file.display()), 2)
         })?;
     }
     let Some(why) = done.doubt else { return Ok(()) };
-    let message =
-        format!("the archive has the snapshot {which}, which may lack the newest writes: {why}");
+    let message = format!(
+        "the archive has the data of {name} from {which}, which may lack the newest writes: {why}"
+    );
     if is_incomplete {
         return Err(Failure::new(Exit::Incomplete, "incomplete", message));
     }

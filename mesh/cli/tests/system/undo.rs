@@ -35,7 +35,8 @@ fn start_after(board: &Board, dir: &Path, args: &[&str], version: &str) -> (Stri
         all.lines().find(|line| line.starts_with(version)).map(str::to_owned)
     };
     until("it has started", || first().is_some());
-    (outcome.err.split_whitespace().collect::<Vec<_>>().join(" "), first().unwrap())
+    let said = format!("{} {}", outcome.err, outcome.out);
+    (said.split_whitespace().collect::<Vec<_>>().join(" "), first().unwrap())
 }
 
 fn kept(board: &Board) -> Vec<Value> {
@@ -64,7 +65,9 @@ fn one_board_undoes_an_update_with_its_data_and_redoes_it() {
     assert!(said.contains("rollback db 1 --with-data") && start.ends_with("v2-stop"), "{said}");
     let (_, start) = start_after(board, dir, &["rollback", "db", "1", "--with-data"], "v1");
     assert_eq!(start, "v1: v1 v1-stop");
-    let (_, start) = start_after(board, dir, &["restore", "db", "--at", &state], "v1");
+    let (said, start) = start_after(board, dir, &["restore", "db", "--at", &state], "v1");
+    let why = board.text(&["why", "db"]).prose();
+    assert!(!said.contains(&state) && !why.contains(&state), "{said}\n{why}");
     assert_eq!(start, "v1: v1 v1-stop");
 
     board.json(&["stop", "db"]);

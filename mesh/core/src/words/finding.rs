@@ -51,10 +51,16 @@ impl Explain for Finding {
                 write!(f, "this board is its standby but could not start it: {why}")
             }
             Self::States(states) => {
-                let shown = states.iter().map(|(id, pinned)| {
-                    let note = if *pinned { " (kept)" } else { "" };
+                // The random name of a snapshot that no board has captured would tell the reader nothing.
+                let (given, captured): (Vec<_>, Vec<_>) =
+                    states.iter().copied().partition(|(id, _)| id.is_given());
+                let shown = captured.into_iter().map(|(id, pinned)| {
+                    let note = if pinned { " (kept)" } else { "" };
                     format!("{}.{}{note}", id.epoch.0, id.seq)
                 });
+                let rest = (!given.is_empty())
+                    .then(|| format!("{} from an update, a backup or an import", given.len()));
+                let shown = shown.chain(rest);
                 write!(f, "snapshots in this board's store: {}", shown.collect::<Vec<_>>().join(", "))
             }
             Self::Row(epoch, revision) => {

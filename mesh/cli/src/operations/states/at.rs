@@ -65,6 +65,17 @@ pub(crate) fn local(unix: u64) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
 }
 
+/// A snapshot in a sentence, with its time if that is known. One that no board has captured is called 0 and a random
+/// number, which would tell the reader nothing.
+pub(crate) fn described(epoch: u64, number: u64, at: Option<u64>) -> String {
+    match (epoch, at.map(local)) {
+        (0, Some(time)) => format!("the snapshot of {time}"),
+        (0, None) => "the chosen snapshot".to_owned(),
+        (_, Some(time)) => format!("snapshot {epoch}.{number}, of {time}"),
+        (_, None) => format!("snapshot {epoch}.{number}"),
+    }
+}
+
 /// As [`local`], in one word that `--at` takes.
 pub(super) fn argument(unix: u64) -> String {
     local(unix).replacen(' ', "T", 1).replace(' ', "")
@@ -73,6 +84,13 @@ pub(super) fn argument(unix: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sentence_has_no_random_name() {
+        let time = local(1_798_030_805);
+        assert_eq!(described(16, 3, Some(1_798_030_805)), format!("snapshot 16.3, of {time}"));
+        assert_eq!(described(0, u64::MAX, Some(1_798_030_805)), format!("the snapshot of {time}"));
+    }
 
     #[test]
     fn a_state_and_all_usual_ways_to_write_a_time_are_understood() {

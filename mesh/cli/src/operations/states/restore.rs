@@ -101,7 +101,7 @@ impl Restore {
         context.orders().restore_state(&name.to_string(), id, is_at_hand).await?;
 
         let (object, state) = (name.to_string(), ckpt(id).to_string());
-        let of = at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
+        let which = at::described(id.epoch.0, id.seq, at);
         let has_history = listed.is_some_and(|it| it.history.iter().any(|it| it.to.is_none()));
         let rewind = match has_history {
             true => ask(context, &name).await.ok().and_then(|mut it| it.rewinds.pop()),
@@ -113,7 +113,7 @@ impl Restore {
         });
 
         let way_back = way_back(context, std::slice::from_ref(&object)).await;
-        let sentence = format!("{name} runs again from snapshot {state}{of}. {undo}{way_back}");
+        let sentence = format!("{name} runs again from {which}. {undo}{way_back}");
         Ok(OrderResult { value: Restored { done: "restored", object, state, at }, sentence })
     }
 }
