@@ -124,6 +124,11 @@ fn one_command_continues_on_the_follower_after_the_loss_of_a_site() {
 fn a_follower_that_is_cut_off_delays_no_fsync_and_is_reported_until_it_has_caught_up() {
     let Some(sites) = Sites::new("replicate.fsync = 'strict'") else { return };
     let (active, standby) = (sites.role("active"), sites.role("standby"));
+    assert_contains(&sites.boards[standby].text(&["why", "a"]).prose(), &["pi-2 is its follower"]);
+    until("the history names the follower", || {
+        sites.boards[0].text(&["events"]).prose().contains("pi-2 is now the follower of a")
+    });
+
     assert!(sites.lan.plug(OFFICE, false));
     (0..3).for_each(|_| sites.append_line(active));
 

@@ -222,6 +222,8 @@ impl Client {
                 let remarks = self.remarks_for(vec![view]).await;
                 findings.extend(remarks.into_iter().flatten().map(|it| it.text));
             }
+            findings.extend(self.followers().await?.get(name).map(super::followers::sentence));
+
             let name = name.to_owned();
             let stored = self.read_disk(move |this| {
                 let home = Home::at(&this.home);

@@ -1,4 +1,4 @@
-//! What `status` says about the followers of instances with three copies.
+//! What `status` and `why` say about the followers of instances with three copies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +21,16 @@ impl Client {
         let all = self.query(|_, node| node.followers(Time(now_ns()))).await?;
         Ok(all.into_iter().map(|(instance, view)| (instance.to_string(), view)).collect())
     }
+}
+
+/// The follower of an instance, for `why`.
+pub(super) fn sentence(follower: &FollowerView) -> String {
+    let condition = match follower.lag_ms {
+        _ if !follower.up => ", but is not up".to_owned(),
+        Some(ms) => format!(", and is {:.1} s behind", Duration::from_millis(ms).as_secs_f64()),
+        None => String::new(),
+    };
+    format!("{} is its follower, the board for the third copy{condition}", follower.board)
 }
 
 /// The copies on the followers of the instances whose active is this board.

@@ -43,6 +43,8 @@ pub(super) struct Placed {
     /// Whether this board is the master that announced the table.
     is_own: bool,
     rows: BTreeMap<String, (Row, String)>,
+    /// The follower of each instance that has one.
+    followers: BTreeMap<String, String>,
     drained: BTreeSet<String>,
     /// The last decision about each service that scales.
     decisions: BTreeMap<String, Decision>,
@@ -66,9 +68,13 @@ impl Placed {
         let named =
             |row: &Row| (row.instance().to_string(), (row.clone(), node.name_of(&row.active)));
         let decision = |it: &ScaleRecord| Some((it.service.to_string(), it.last.clone()?));
+        let follower = |row: &Row| {
+            Some((row.instance().to_string(), node.name_of(&node.reported_follower(row)?)))
+        };
         Some(Self {
             is_own: newest.master == node.id(),
             rows: table.rows.iter().map(named).collect(),
+            followers: table.rows.iter().filter_map(follower).collect(),
             drained: table.drained.iter().map(|board| node.name_of(board)).collect(),
             decisions: table.scales.iter().filter_map(decision).collect(),
         })
@@ -139,6 +145,7 @@ impl Changes {
                     replaced.insert(name.clone());
                 }
             }
+            events.extend(new_followers(before, &now));
             let gone = before.rows.keys().filter(|name| !now.rows.contains_key(*name));
             events.extend(gone.map(|name| {
                 EventLine::now("removed", format!("{name} was removed"), &[("instance", name)])
@@ -250,6 +257,19 @@ impl Changes {
         }
         (self.rollouts, self.orders) = (Some(rollouts), status.decrees.clone());
     }
+}
+
+/// An event for each board that has become the follower of an instance.
+fn new_followers(before: &Placed, now: &Placed) -> Vec<EventLine> {
+    let mut events = Vec::new();
+    for (name, board) in &now.followers {
+        if before.followers.get(name) != Some(board) {
+            let text = format!("{board} is now the follower of {name}, and gets its third copy");
+            let fields = [("instance", name.as_str()), ("board", board.as_str())];
+            events.push(EventLine::now("follower-is", text, &fields));
+        }
+    }
+    events
 }
 
 /// What an order or a takeover has done to one row. Each row comes with the name of its active.
