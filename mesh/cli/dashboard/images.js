@@ -59,7 +59,10 @@ export function updateOffers(service) {
       before &&
       offer(
         `Its images were updated ${format.ago(update.at * 1000)}.`,
-        orderButton("Undo", () => askRollback(service, before, true), { icon: "restart", kind: "small" }),
+        orderButton("Undo", () => askRollback(service, before.number, { isUndo: true }), {
+          icon: "restart",
+          kind: "small",
+        }),
       ),
   ];
 }

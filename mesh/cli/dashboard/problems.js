@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
 import { isAboutBoard } from "./model.js";
+import { undoButton, withoutAdvice } from "./undo.js";
 import { prose, unseen } from "./widgets.js";
 
 /** @import { Mesh } from "./model.js" */
@@ -27,12 +28,18 @@ export function problemList(mesh, isWanted = () => true) {
 
 /** @param {Mesh} mesh @param {Problem} problem @param {boolean} isWrong */
 function entry(mesh, problem, isWrong) {
-  const { code, subject, text, next } = problem;
+  const { code, subject } = problem;
   const board = mesh.boards.find((it) => isAboutBoard(problem, it));
   const service = mesh.services.find((it) => it.instances.some(({ instance }) => instance === subject));
   const failing = code === "service-failing" && service && `${service.href}/logs`;
   const href = code === "update-halted" ? "#/rollouts" : (code.startsWith("board-") ? board : (service ?? board))?.href;
   const name = href ? h("a", { href }, subject) : h("strong", subject);
+
+  // A button replaces the command that does the same.
+  const undo = failing && undoButton(problem, service);
+  const [text, advice] = [problem.text, problem.next].map((it) => (undo ? withoutAdvice(it) : it));
+  const next = failing && /^`[^`]* logs \S+`$/.test(advice) ? "" : advice;
+
   return h(
     "li.problem",
     { key: `${code} ${subject}`, class: isWrong ? "bad" : "off" },
@@ -42,6 +49,6 @@ function entry(mesh, problem, isWrong) {
       h("p", unseen(isWrong ? "Problem: " : "Note: "), name, ": ", prose(text)),
       next && h("p.next", h("span", "Next step"), h("span", prose(next))),
     ),
-    failing && h("a.button.small", { href: failing }, icon("logs"), "Show logs"),
+    failing && h("div.actions", h("a.button.small", { href: failing }, icon("logs"), "Show logs"), undo),
   );
 }

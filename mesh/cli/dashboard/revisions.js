@@ -89,7 +89,7 @@ function changesOf(service, revision, older) {
     "div.actions",
     h("a.button.small", { href: `${service.href}/file/${revision.number}` }, "Show file"),
     !revision.is_present &&
-      orderButton("Roll back", () => askRollback(service, revision), { icon: "restart", kind: "small" }),
+      orderButton("Roll back", () => askRollback(service, revision.number), { icon: "restart", kind: "small" }),
   );
   const head = h(
     "div.listing-head",
@@ -117,19 +117,26 @@ function diff({ name }, from, to) {
   });
 }
 
-/** @param {Service} service @param {Revision} revision @param {boolean} [isUndo] Whether an update has replaced it. */
-export function askRollback({ name }, { number }, isUndo) {
+/**
+ * @param {Service} service
+ * @param {number} number The revision that is to run again.
+ * @param {object} [known]
+ * @param {boolean} [known.isUndo] Whether newer images have replaced that revision.
+ * @param {boolean} [known.hasData] False if no board has kept its data.
+ */
+export function askRollback({ name }, number, { isUndo = false, hasData = true } = {}) {
   const form = { setAside: false, withData: false };
   confirm({
     title: isUndo ? `Undo the update of ${name}?` : `Roll ${name} back to revision ${number}?`,
     label: isUndo ? "Undo" : "Roll back",
     body: (order) => [
       h("p", `The service starts again with ${isUndo ? "its old images" : "the file and the images of that revision"}.`),
-      h(
-        "label.check",
-        h("input", { type: "checkbox", ...bind(form, "withData") }),
-        `Also return to the data ${isUndo ? "from before the update" : "of that revision"}, and set the newer data aside`,
-      ),
+      hasData &&
+        h(
+          "label.check",
+          h("input", { type: "checkbox", ...bind(form, "withData") }),
+          `Also return to the data ${isUndo ? "from before the update" : "of that revision"}, and set the newer data aside`,
+        ),
       consent(order, form),
     ],
     order: () => ({

@@ -18,6 +18,7 @@ import { boardLink, standbyOf } from "./services.js";
 import { statesTab } from "./states.js";
 import { load, store } from "./store.js";
 import { table } from "./table.js";
+import { withoutAdvice } from "./undo.js";
 import { volumesTab } from "./volumes.js";
 import { badge, bind, callout, empty, facts, heading, muted, options, prose, reading, section } from "./widgets.js";
 
@@ -185,14 +186,21 @@ function followerColumns({ status: { followers = {} }, boards }, instances) {
   ];
 }
 
+/** Why an instance is as it is, unless the problems above the table say that. @param {Mesh} mesh @param {Placed} placed */
+function reason({ problems, notices }, { instance, why }) {
+  // Replicas that fail share one entry, which has the reason of only one of them.
+  const failsAlone = problems.some((it) => it.code === "service-failing" && it.instances.join() === instance);
+  const isTold = failsAlone || [...problems, ...notices].some((it) => it.text === why);
+  return why && !isTold && h("span.why", prose(withoutAdvice(why)));
+}
+
 /** @param {Mesh} mesh @param {Placed[]} instances @param {Record<string, Detail>} details */
 function instanceTable(mesh, instances, details) {
-  const isTold = (/** @type {string} */ why) => [...mesh.problems, ...mesh.notices].some((it) => it.text === why);
   // Each run of a job is a start.
   const restarts = (/** @type {Placed} */ it) => (it.job ? null : details[it.instance]?.restarts) ?? muted("–");
   /** @type {Column<Placed>[]} */
   const columns = [
-    { title: "Instance", cell: (it) => [it.instance, it.why && !isTold(it.why) && h("span.why", prose(it.why))] },
+    { title: "Instance", cell: (it) => [it.instance, reason(mesh, it)] },
     { title: "State", cell: badge },
     { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
     { title: "Standby", cell: standbyOf },

@@ -81,7 +81,7 @@ impl Listing {
 }
 
 impl Advice {
-    /// The advice for the operator of a service that fails.
+    /// The advice for the operator of a service that fails. `undo.js` of the dashboard turns this sentence into a button.
     pub(crate) fn text(self, program: &str, service: &str) -> String {
         let command = format!("{program} rollback {service} {}", self.revision);
         match self.with_data {

@@ -11,6 +11,8 @@ import { PATIENCE_MS, examine, found, launch, open } from "./browser.mjs";
 import { button, furtherViews, go, goToRow, heading, link, meshViews, row } from "./views.mjs";
 
 const PAGE_BYTES_MAX = 200_000;
+/** An order may wait for a crash loop. */
+const ORDER_MS = 180_000;
 const POLL_MS = 50;
 const SERVICE = "garden";
 const MARKUP = "<script>window.planted=1</script><img src=planted onerror=window.planted=1>";
@@ -86,6 +88,31 @@ async function textStaysText(page) {
   await page.getByRole("log", { name: "Log lines" }).getByText(MARKUP).waitFor();
 }
 
+/** Deploys a version that ends at once. It has the same image, so it gets no trial. */
+async function undoFailedUpdate(page) {
+  const dialog = page.getByRole("dialog");
+  await goToRow(page, "Services", SERVICE);
+  await button(page, "Edit").click();
+  await dialog.getByRole("textbox", { name: "Compose file" }).fill(compose.replace("exec httpd", "exit 3; httpd"));
+  await button(dialog, "Run").click();
+  await link(dialog, "Open service").or(dialog.getByRole("alert")).waitFor({ timeout: ORDER_MS });
+  await button(dialog, "Close").click();
+
+  await button(page, "Undo the update").waitFor();
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /rollback/);
+  await examine(page, "service-failed-update");
+  await go(page, "Overview");
+  await examine(page, "overview-failed-update");
+
+  await button(page, "Undo the update").click();
+  await dialog.getByRole("heading", { name: `Roll ${SERVICE} back to revision 1?` }).waitFor();
+  await examine(page, "dialog-failed-update");
+  await button(dialog, "Roll back").click();
+  await dialog.waitFor({ state: "detached", timeout: ORDER_MS });
+  await untilStatus("the old version runs", ({ workloads: [it] }) => it.state === "running" && !it.failing);
+  await button(page, "Undo the update").waitFor({ state: "detached" });
+}
+
 /** Returns the new board. It is not the gateway, since its death is next. */
 async function move(page) {
   const { workloads } = await untilStatus("the service is protected", (it) => it.workloads[0].ready);
@@ -144,6 +171,7 @@ try {
   await textStaysText(page);
   const names = { board: gateway.name, service: SERVICE };
   for (const views of [meshViews, furtherViews]) await views(page, names, (view) => examine(page, view));
+  await undoFailedUpdate(page);
   await kill(page, await move(page));
   await remove(page);
 } catch (error) {
