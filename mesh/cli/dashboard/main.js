@@ -110,7 +110,8 @@ function draw() {
   releaseLogs();
 
   const now = mesh ? verdict(mesh) : null;
-  const alarm = now && now.tone !== "good" && now.title;
+  // A small mesh is never fully protected, so that warning is no news.
+  const alarm = now && !["good", "warn"].includes(now.tone) && now.title;
   const title = [alarm, mesh && (parts[1] || PLACES[parts[0]]), mesh?.status.mesh_name, "Hedgerow"]
     .filter(Boolean)
     .join(" · ");

@@ -9,7 +9,7 @@ import { worstFirst } from "./model.js";
 import { picture } from "./picture.js";
 import { problemList } from "./problems.js";
 import { serviceTable } from "./services.js";
-import { store } from "./store.js";
+import { redraw, store } from "./store.js";
 import { addBoardButton } from "./ticket.js";
 import { bar, muted, prose, section } from "./widgets.js";
 
@@ -20,29 +20,41 @@ import { bar, muted, prose, section } from "./widgets.js";
 
 const ROWS_MAX = 10;
 const EVENTS_MAX = 5;
+/** The width below which the style sheets put everything into one column. */
+const PHONE = matchMedia("(max-width: 56rem)");
+PHONE.addEventListener("change", redraw);
 
 /** @param {Mesh} mesh */
 export function overview(mesh) {
   const { boards, services } = mesh;
   const events = (store.events ?? []).slice(-EVENTS_MAX);
+  const serviceList =
+    services.length > 0 &&
+    section("Services", all(services, "services"), serviceTable(urgentFirst(services), ROWS_MAX));
+  const boardTools = h("div.actions", all(boards, "boards"), addBoardButton("small"));
+  const boardList = section("Boards", boardTools, boardTable(urgentFirst(boards), ROWS_MAX));
+  const latest = events.length > 0 && section("Latest events", more("#/events", "All events"), eventList(events, false));
+  /** @type {(label: string, ...content: Child[]) => Child} */
+  const card = (label, ...content) => h("section.card.verdict", { key: label, "aria-label": label }, content);
+
+  // The services must begin on the first screen. So only the verdict and the first problem stand above them.
+  if (PHONE.matches) {
+    return [
+      card("Health", h("div.answers", health(mesh)), problemList(mesh, undefined, Math.min(mesh.problems.length, 1))),
+      serviceList || serviceTable([]),
+      card("Protection and load", h("div.answers", survival(mesh)), totals(mesh)),
+      boardList,
+      picture(mesh),
+      latest,
+    ];
+  }
   return [
-    h(
-      "section.card.verdict",
-      { "aria-label": "Health" },
-      h("div.answers", health(mesh), survival(mesh)),
-      problemList(mesh),
-      totals(mesh),
-    ),
+    card("Health", h("div.answers", health(mesh), survival(mesh)), problemList(mesh), totals(mesh)),
     services.length === 0 && serviceTable([]),
     picture(mesh),
-    section(
-      "Boards",
-      h("div.actions", all(boards, "boards"), addBoardButton("small")),
-      boardTable(urgentFirst(boards), ROWS_MAX),
-    ),
-    services.length > 0 &&
-      section("Services", all(services, "services"), serviceTable(urgentFirst(services), ROWS_MAX)),
-    events.length > 0 && section("Latest events", more("#/events", "All events"), eventList(events, false)),
+    boardList,
+    serviceList,
+    latest,
   ];
 }
 
@@ -56,6 +68,9 @@ export function verdict({ status, problems }) {
   const awaitsStandby = status.workloads.some((it) => it.state === "running" && it.standby && !it.ready);
   if (problems.length === 0 && status.survives === false && awaitsStandby) {
     return { title: "A standby is not ready", tone: "off", sign: "unknown" };
+  }
+  if (problems.length === 0 && status.survives === false) {
+    return { title: "Not fully protected", tone: "warn", sign: "unsafe" };
   }
   if (problems.length === 0) return { title: "All is well", tone: "good", sign: "good" };
   return { title: format.count(problems.length, "problem"), tone: "bad", sign: "bad" };

@@ -1,6 +1,7 @@
 // What is wrong or worth knowing, each with its next step.
 
 import { h } from "./dom.js";
+import { count } from "./format.js";
 import { icon } from "./icons.js";
 import { isAboutBoard } from "./model.js";
 import { undoButton, withoutAdvice } from "./undo.js";
@@ -12,18 +13,23 @@ import { prose, unseen } from "./widgets.js";
 const OPEN_MAX = 4;
 
 /**
- * Problems beyond the first few are folded, and so are notes if there are many entries.
- * @param {Mesh} mesh @param {(problem: Problem) => boolean} [isWanted]
+ * Entries beyond the first `openMax` are folded. Problems come before notes.
+ * @param {Mesh} mesh @param {(problem: Problem) => boolean} [isWanted] @param {number} [openMax]
  */
-export function problemList(mesh, isWanted = () => true) {
+export function problemList(mesh, isWanted = () => true, openMax = OPEN_MAX) {
   const all = [
     ...mesh.problems.filter(isWanted).map((it) => entry(mesh, it, true)),
     ...mesh.notices.filter(isWanted).map((it) => entry(mesh, it, false)),
   ];
   if (all.length === 0) return null;
-  const rest = all.slice(OPEN_MAX);
-  const more = rest.length > 0 && h("details", h("summary", `${rest.length} more`), h("ul", rest));
-  return h("div.problems", h("ul", { "aria-label": "Problems and notes" }, all.slice(0, OPEN_MAX)), more);
+
+  const [open, rest] = [all.slice(0, openMax), all.slice(openMax)];
+  const summary = open.length > 0 ? `${rest.length} more` : count(rest.length, "note");
+  return h(
+    "div.problems",
+    open.length > 0 && h("ul", { "aria-label": "Problems and notes" }, open),
+    rest.length > 0 && h("details", h("summary", summary), h("ul", rest)),
+  );
 }
 
 /** @param {Mesh} mesh @param {Problem} problem @param {boolean} isWrong */

@@ -2,12 +2,14 @@
 // With HEDGEROW_SCREENSHOTS=FOLDER, it also saves each view.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { get } from "node:http";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 
-import { PATIENCE_MS, examine, found, launch, open } from "./browser.mjs";
+import { DESK, PATIENCE_MS, PHONE, examine, found, launch, open } from "./browser.mjs";
 import { button, furtherViews, go, goToRow, heading, link, meshViews, row } from "./views.mjs";
 
 const PAGE_BYTES_MAX = 200_000;
@@ -88,6 +90,17 @@ async function textStaysText(page) {
   await page.getByRole("log", { name: "Log lines" }).getByText(MARKUP).waitFor();
 }
 
+async function phoneBeginsWithServices(page) {
+  await page.setViewportSize(PHONE);
+  await page.getByRole("region", { name: "Protection and load" }).waitFor();
+  await page.evaluate(() => scrollTo(0, 0));
+  const { y, height } = await row(page, "Services", SERVICE).boundingBox();
+  console.log(`on a phone, the first service begins ${Math.round(y)} px down`);
+  assert.ok(y + height <= PHONE.height, "the service is not on the first screen");
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page is too wide");
+  await page.setViewportSize(DESK);
+}
+
 /** Deploys a version that ends at once. It has the same image, so it gets no trial. */
 async function undoFailedUpdate(page) {
   const dialog = page.getByRole("dialog");
@@ -103,6 +116,7 @@ async function undoFailedUpdate(page) {
   await examine(page, "service-failed-update");
   await go(page, "Overview");
   await examine(page, "overview-failed-update");
+  await phoneBeginsWithServices(page);
 
   await button(page, "Undo the update").click();
   await dialog.getByRole("heading", { name: `Roll ${SERVICE} back to revision 1?` }).waitFor();
@@ -153,7 +167,18 @@ async function kill(page, { name, pid }) {
   await runsOn(page, workloads[0].active).waitFor();
 }
 
+/** The two boards that are left have no problem, but only one of them has a vote. */
+async function twoBoardsAreNotWell(page, dead) {
+  await promisify(execFile)(scene.program, ["--home", scene.home, "forget", dead.name]);
+  await go(page, "Overview");
+  await heading(page, "Not fully protected").waitFor();
+  await page.getByRole("heading", { name: "Would not survive the next failure" }).waitFor();
+  await examine(page, "overview-unprotected");
+  await phoneBeginsWithServices(page);
+}
+
 async function remove(page) {
+  await goToRow(page, "Services", SERVICE);
   await button(page, "Remove").click();
   await button(page.getByRole("dialog"), "Remove").click();
   await heading(page, "Services").waitFor();
@@ -172,7 +197,9 @@ try {
   const names = { board: gateway.name, service: SERVICE };
   for (const views of [meshViews, furtherViews]) await views(page, names, (view) => examine(page, view));
   await undoFailedUpdate(page);
-  await kill(page, await move(page));
+  const active = await move(page);
+  await kill(page, active);
+  await twoBoardsAreNotWell(page, active);
   await remove(page);
 } catch (error) {
   console.error(`the page at ${page.url()}:\n${await page.locator("body").ariaSnapshot()}`);
