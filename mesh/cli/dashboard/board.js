@@ -34,6 +34,7 @@ export function boardView(mesh, name) {
     section("Card", null, card(board)),
     board.runs.length > 0 && section("Runs", null, running(board)),
     board.standsBy.length > 0 && section("Stands by for", null, standing(board)),
+    following(mesh, board),
     h(
       "div.columns",
       { key: "details" },
@@ -148,6 +149,21 @@ function standing(board) {
     { title: "Age of the copy", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
   ];
   return table("Stands by for", columns, board.standsBy, (it) => it.instance);
+}
+
+/** The instances of which the board has the third copy. @param {Mesh} mesh @param {Board} board */
+function following({ status: { followers = {} }, services }, board) {
+  const instances = services.flatMap((it) => it.instances).filter((it) => followers[it.instance]?.node === board.node);
+  const lag = (/** @type {Placed} */ { on, instance }) =>
+    reading({ readings: on?.readings?.instances[instance], stale: on?.stale ?? "" }, "follower_lag");
+  /** @type {Column<Placed>[]} */
+  const columns = [
+    { title: "Instance", cell: (it) => h("a", { href: it.href }, it.instance) },
+    { title: "State", cell: badge },
+    { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
+    { title: "Lag", kind: "number", cell: lag },
+  ];
+  return instances.length > 0 && section("Follower of", null, table("Follower of", columns, instances, (it) => it.instance));
 }
 
 /** What fills the memory, and what the board itself says. @param {Board} board */
