@@ -20,7 +20,7 @@
 //! |---|---|---|
 //! | commands | `commands` | [`Orders`] and its public methods. Nothing below uses that type |
 //! | run | `run` | the steps of a `run`. `Reader` owns what a description says, and `Order` the order that is made of it |
-//! | steps | `builds`, `compose`, `containers`, `default_log`, `external_volumes`, `image_volumes`, `imports`, `left_behind`, `memory_limits`, `networks`, `paths`, `released`, `resume`, `trial` | one decision about an order each |
+//! | steps | `builds`, `compose`, `containers`, `default_log`, `image_volumes`, `imports`, `left_behind`, `memory_limits`, `networks`, `paths`, `released`, `resume`, `sharing`, `trial` | one decision about an order each |
 //! | mesh | `confirm`, `everywhere`, `follow`, `history`, `images`, `lifecycle`, `progress`, `states`, `undo` | ask the boards about one subject, or wait for them |
 //! | session | `session`, `operator`, `board` | `Session` owns the board, the data folder and the callback. `Signer` borrows the first two |
 //! | values | `amount`, `choices`, `error`, `file`, `jobs`, `listing`, `pasted`, `placing`, `preview`, `request`, `revisions`, `secrets`, `specs`, `syntax` | types and parsers, which ask no board |
@@ -36,7 +36,6 @@ mod containers;
 mod default_log;
 mod error;
 mod everywhere;
-mod external_volumes;
 mod file;
 mod follow;
 mod history;
@@ -62,6 +61,7 @@ pub(crate) mod revisions;
 mod run;
 mod secrets;
 mod session;
+mod sharing;
 mod specs;
 mod states;
 mod syntax;

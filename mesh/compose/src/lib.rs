@@ -26,6 +26,7 @@ mod survey;
 #[doc(hidden)]
 pub mod units;
 mod variables;
+mod volume_names;
 mod volumes;
 mod warnings;
 mod words;
@@ -156,7 +157,7 @@ pub fn read_files(
     known: &Known,
 ) -> Result<Compose, ComposeError> {
     let (budget, mut warnings) = (Budget::on(&files.disk), Warnings::default());
-    let Project { file, ref folder, folders, variables, name, is_named } =
+    let Project { file, ref folder, folders, variables, name, is_named, .. } =
         project::load(files, environment, &budget, &mut warnings)?;
     let Some(all) = file.get("services") else {
         return Err(file.error("there is no `services`: write all services below this key"));

@@ -1,6 +1,7 @@
 //! Merges the files of a project into one tree, in Docker's order. First the variables, `include` and `extends` of a
 //! file are resolved. Then the file overrides the files before it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::mounts::normalized;
 use crate::variables::{PROJECT_NAME, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
-use crate::{extends, file, keys, service_name, settings, yaml};
+use crate::{extends, file, keys, service_name, settings, volume_names, yaml};
 
 /// The maximum number of times that a compose file is read for one project.
 const FILES_MAX: usize = 256;
@@ -31,6 +32,8 @@ pub(crate) struct Project<'a> {
     /// The explicit name of the project, or else the name of the folder.
     pub(crate) name: String,
     pub(crate) is_named: bool,
+    /// The absolute path of each file that an `include` names.
+    pub(crate) included: Vec<PathBuf>,
 }
 
 /// The base folder for the relative paths of each file.
@@ -52,6 +55,7 @@ pub(crate) struct Loader<'a> {
     folders: Folders,
     /// The files whose `include` is being read.
     including: Vec<Arc<Path>>,
+    included: Vec<PathBuf>,
 }
 
 pub(crate) fn load<'a>(
@@ -63,8 +67,13 @@ pub(crate) fn load<'a>(
     files.warnings.iter().for_each(|(at, text)| warnings.add(at, text));
     let first_folder = folder_of(files.first());
     let folder = absolute(first_folder)?;
-    let mut loader =
-        Loader { budget, warnings, folders: Folders::default(), including: Vec::new() };
+    let mut loader = Loader {
+        budget,
+        warnings,
+        folders: Folders::default(),
+        including: Vec::new(),
+        included: Vec::new(),
+    };
     let mut documents = Vec::new();
     for path in &files.paths {
         documents.extend(loader.parse(path, &folder)?);
@@ -82,7 +91,8 @@ pub(crate) fn load<'a>(
     variables.project_name = Some(docker_name(&name));
     let empty = || Place::of_file(files.first()).error("this file is empty");
     let file = loader.combine(documents, &variables)?.ok_or_else(empty)?;
-    Ok(Project { file, folder, folders: loader.folders, variables, name, is_named })
+    let Loader { folders, included, .. } = loader;
+    Ok(Project { file, folder, folders, variables, name, is_named, included })
 }
 
 /// The name of the project, if a variable or a file gives one.
@@ -139,6 +149,7 @@ impl Loader<'_> {
             keys::FILE.check(&document, self.warnings)?;
             for item in document.remove("include").as_ref().map_or(&[][..], Node::items) {
                 if let Some(included) = self.include(item, variables)? {
+                    self.warn_of_same_keys(&included, &document, &item.at);
                     document = merge(included, document, self.budget)?;
                 }
             }
@@ -184,6 +195,7 @@ impl Loader<'_> {
             }
             documents.extend(self.parse(path, &folder)?);
         }
+        self.included.extend(paths);
         let get = |name: &str| outer.get(name);
         let mut variables = Variables::new(&get, self.budget);
         match item.get("env_file") {
@@ -196,6 +208,30 @@ impl Loader<'_> {
         let included = self.combine(documents, &variables)?;
         self.including.pop();
         included.map(|file| self.export(file, &variables)).transpose()
+    }
+
+    /// Docker merges what has the same key. Two stacks may each have a `db`, and do not mean to share it. `document` has
+    /// the files that were included earlier, and `include` is a place in the including file, which may override them.
+    fn warn_of_same_keys(&mut self, included: &Node, document: &Node, include: &Place) {
+        for (kind, what) in [("services", "container"), ("volumes", "volume")] {
+            let [new, earlier] = [included, document]
+                .map(|file| file.get(kind).and_then(|all| all.map().ok()).unwrap_or_default());
+            let earlier: BTreeMap<&str, _> =
+                earlier.iter().map(|(key, node)| (&*key.name, (key, node))).collect();
+
+            for (key, node) in new {
+                let Some((other, other_node)) = earlier.get(&*key.name) else { continue };
+                let is_shared = kind == "volumes"
+                    && (volume_names::is_named(node) || volume_names::is_named(other_node));
+                if !is_shared && other.at.file != include.file && other.at.file != key.at.file {
+                    let text = format!(
+                        "`{}` is also at {}, so both are one {what}. If they must be two, rename one",
+                        key.name, other.at
+                    );
+                    self.warnings.add(&key.at, text);
+                }
+            }
+        }
     }
 
     /// The parts of an included file that the including file gets. References to variables are resolved now, because

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use hedgerow_core::words::plain::clean;
 
 use crate::budget::Budget;
 use crate::error::ComposeError;
 use crate::files::Files;
+use crate::volume_names::{docker_names, is_external};
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
 use crate::{project, service_name, services};
@@ -24,9 +26,12 @@ pub struct Resolved {
     pub volumes: Vec<String>,
     /// Those of `volumes` whose data does not belong to the project: they have `external` or `driver_opts`.
     pub external_volumes: Vec<String>,
-    /// The name in Docker of each volume with `external`, by its key.
+    /// The name in Docker of each volume, by its key.
     #[doc(hidden)]
-    pub external_names: BTreeMap<String, String>,
+    pub docker_names: BTreeMap<String, String>,
+    /// The absolute path of each file that an `include` names.
+    #[doc(hidden)]
+    pub included: Vec<PathBuf>,
     /// One compose file with the enabled services. Paths stay as they are written.
     pub yaml: String,
 }
@@ -82,11 +87,7 @@ impl Files {
             .iter()
             .filter(|(_, node)| is_external(node) || node.get("driver_opts").is_some());
         let external_volumes = external.map(|(key, _)| key.name.clone()).collect();
-        let external_names = entries("volumes")
-            .iter()
-            .filter(|(_, node)| is_external(node))
-            .map(|(key, node)| (key.name.clone(), docker_name(node).unwrap_or(&key.name).into()))
-            .collect();
+        let docker_names = docker_names(&file, &project.variables);
 
         file.remove("name");
         if let Some(all) = file.get_mut("services") {
@@ -101,19 +102,11 @@ impl Files {
             services,
             volumes,
             external_volumes,
-            external_names,
+            docker_names,
+            included: project.included,
             yaml: yaml + "\n",
         })
     }
-}
-
-fn is_external(volume: &Node) -> bool {
-    volume.get("external").is_some_and(|it| it.flag() != Ok(false))
-}
-
-/// Older files have the name below `external`.
-fn docker_name(volume: &Node) -> Option<&str> {
-    volume.get("name").or_else(|| volume.get("external")?.get("name"))?.text().ok()
 }
 
 /// Appends what follows a `key:` or a `-`.

@@ -11,7 +11,7 @@ use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin, Paths};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
-use crate::{Import, Options, settings};
+use crate::{Import, Options, settings, volume_names};
 
 /// The volumes of the service.
 pub(crate) struct Volumes<'a> {
@@ -22,6 +22,8 @@ pub(crate) struct Volumes<'a> {
     decisions: Decisions,
     /// Each volume, with its description for messages.
     names: BTreeMap<String, String>,
+    /// The keys below `volumes` that stand for the volume of another key.
+    aliases: BTreeMap<String, String>,
     /// Folders and files of this computer, and the volume that each becomes.
     roots: BTreeMap<PathBuf, String>,
     disk: &'a Disk,
@@ -42,8 +44,20 @@ impl<'a> Volumes<'a> {
     ) -> Result<Self, ComposeError> {
         let (decisions, names, roots, empty_folders, texts) = Default::default();
         let (before, disk) = (&known.before, &variables.budget.disk);
-        let mut all =
-            Self { folder, options, before, decisions, names, roots, disk, empty_folders, texts };
+        let aliases =
+            volume_names::aliases((file, variables), &mounted_keys(binds), before, warnings);
+        let mut all = Self {
+            folder,
+            options,
+            before,
+            decisions,
+            names,
+            aliases,
+            roots,
+            disk,
+            empty_folders,
+            texts,
+        };
         for (key, volume) in file.get("volumes").map_or(Ok(&[][..]), Node::map)? {
             if !is_valid_name(&key.name) {
                 let problem =
@@ -53,8 +67,9 @@ impl<'a> Volumes<'a> {
             if volume.get("driver_opts").is_some() {
                 continue;
             }
-            if volume.get("external").map_or(Ok(false), Node::flag)? {
-                warnings.add(&key.at, format_args!("the volume `{}` begins empty", key.name));
+            // Older files have a map with the name there.
+            if let Some(external) = volume.get("external").filter(|it| it.get("name").is_none()) {
+                external.flag()?;
             }
             all.names.insert(key.name.clone(), format!("the volume `{}`", key.name));
         }
@@ -197,6 +212,7 @@ impl<'a> Volumes<'a> {
                         "the volume `{name}` is not declared: add `{name}:` below `volumes:` at the end of the file, or write `./{name}` for a folder next to the file"
                     )));
                 }
+                let name = self.aliases.get(name).unwrap_or(name);
                 Source::Volume(match part {
                     Some(part) => format!("{name}/{}", part.trim_matches('/')),
                     None => name.clone(),
@@ -270,6 +286,13 @@ impl<'a> Volumes<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// The keys below `volumes` that some container mounts.
+fn mounted_keys(binds: &[(String, Vec<Bind>)]) -> BTreeSet<&str> {
+    let all = binds.iter().flat_map(|(_, binds)| binds);
+    all.filter_map(|bind| if let Origin::Volume(key, _) = &bind.from { Some(&**key) } else { None })
+        .collect()
 }
 
 /// The name of the volume that a folder or file becomes. `folder` is the folder of the compose file.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesOrdered, StreamExt as _};
@@ -240,14 +240,9 @@ async fn left_behind(session: &Session, current: &Deployed, spec: &ServiceSpec) 
 /// If a compose project has got a new name, the service with the former name has its data. Stops that one, so that the
 /// new one can have its ports.
 async fn stop_former(session: &Session, spec: &ServiceSpec, run: &Run) -> Result<Option<Name>> {
-    let Some(files) = run.compose_files()? else { return Ok(None) };
-    // With this variable, people run one file several times.
-    let is_intended = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
-    if run.is_release || is_intended {
-        return Ok(None);
-    }
+    let Some(file) = renamable_file(run)? else { return Ok(None) };
     for view in session.board.instances().await?.into_iter().filter(|it| it.ordinal == 0) {
-        let Some(former) = find_former(session, view, spec, files.first()).await? else { continue };
+        let Some(former) = find_former(session, view, spec, &file).await? else { continue };
         let volumes = volumes_of(&former.containers);
         let files = inspect_files(session, &former, &volumes.iter().collect::<Vec<_>>()).await;
         let with_data = volumes.iter().filter(|name| former.has_data(files.as_ref(), name));
@@ -270,6 +265,25 @@ async fn stop_former(session: &Session, spec: &ServiceSpec, run: &Run) -> Result
         return lifecycle::stop(session, &former).await.map(|_| Some(former));
     }
     Ok(None)
+}
+
+/// Whether the service of `view` is this project under its former name.
+pub(super) async fn is_former(
+    session: &Session,
+    view: InstanceView,
+    spec: &ServiceSpec,
+    run: &Run,
+) -> Result<bool> {
+    let Some(file) = renamable_file(run)? else { return Ok(false) };
+    Ok(find_former(session, view, spec, &file).await?.is_some())
+}
+
+/// The first compose file, unless a new name of its project means a further service.
+fn renamable_file(run: &Run) -> Result<Option<PathBuf>> {
+    // With this variable, people run one file several times.
+    let is_intended = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
+    let files = run.compose_files()?.filter(|_| !run.is_release && !is_intended);
+    Ok(files.map(|files| files.first().to_owned()))
 }
 
 /// The service of `view`, if it is the project of `file` under another name.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use hedgerow_compose::{Compose, Files, Kept, Options, PASTED, Reason, not_pasted};
+use hedgerow_compose::{Compose, Files, Kept, Options, PASTED, Reason, Resolved, not_pasted};
 use hedgerow_core::service::containers::{Containers, Source};
 
 use super::revisions::HIDDEN;
@@ -34,6 +34,19 @@ pub struct Pasted {
 }
 
 impl Pasted {
+    /// Merges the compose files of a revision again. None: it has none, or they are not complete.
+    pub(super) fn resolve(revision: &Revision) -> Option<Resolved> {
+        let first = revision.written.files.first().filter(|it| it.kind == FileKind::Compose)?;
+        let pasted = Self {
+            name: Some(revision.service.clone()),
+            is_compose: true,
+            file: first.text.clone(),
+            env: None,
+            base: Some(revision.clone()),
+        };
+        pasted.project().resolve(&|name| pasted.variable(name)).ok()
+    }
+
     /// A variable that the shell had for `base`. A line of a new `.env` replaces it.
     pub(super) fn variable(&self, name: &str) -> Option<String> {
         let sets = |line: &&str| {

@@ -16,6 +16,7 @@ mod paths;
 mod postgres;
 mod protection;
 mod settings;
+mod sharing;
 mod shells;
 mod sqlite;
 mod supervisor;

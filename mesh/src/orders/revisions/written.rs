@@ -31,9 +31,6 @@ pub struct Written {
     pub has_secrets: bool,
     /// The names of the images that came from no registry.
     pub local_images: BTreeSet<String>,
-    /// The names that its `external` volumes have in Docker.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(in crate::orders) external_volumes: BTreeSet<String>,
     /// The files of variables that were read, but are not kept, because the service runs everywhere.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<PathBuf>,
@@ -139,6 +136,13 @@ impl Written {
     pub(in crate::orders) fn import_paths(&self) -> BTreeMap<String, PathBuf> {
         let Some(folder) = &self.computer.folder else { return BTreeMap::new() };
         self.imports.iter().map(|(name, path)| (name.clone(), plain(&folder.join(path)))).collect()
+    }
+
+    /// The absolute path and the text of each file, on the computer that has read it. The main file comes first.
+    pub(in crate::orders) fn texts(&self) -> impl Iterator<Item = (PathBuf, &str)> {
+        self.files.iter().filter_map(|file| {
+            Some((plain(&self.computer.folder.as_ref()?.join(&file.path)), &*file.text))
+        })
     }
 
     /// Whether a mounted folder has a volume that keeps its data.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use hedgerow_compose::{Compose, Files, Known, Options, not_pasted, read_files};
+use hedgerow_compose::{Compose, Files, Known, Options, Resolved, not_pasted, read_files};
 use hedgerow_core::policy::scaling::built_in;
 use hedgerow_core::service::containers::Containers;
 use hedgerow_core::service::placement::{Placement, PlacementError};
@@ -19,8 +19,7 @@ use crate::orders::preview::UNREAD;
 use crate::orders::specs::{containers_in, set_containers};
 use crate::orders::{
     Error, FileKind, ImageService, Pasted, Result, Run, ServiceFile, Session, Source, Written,
-    builds, compose, containers, external_volumes, history, images, imports, left_behind, networks,
-    paths,
+    builds, compose, containers, history, images, imports, left_behind, networks, paths, sharing,
 };
 
 /// Reads the description of one [`Run`], and keeps what it finds beside the specification.
@@ -126,11 +125,12 @@ impl<'a> Reader<'a> {
     /// The service of a compose project.
     pub(in crate::orders) async fn read_project(&mut self, files: &Files) -> Result<ServiceSpec> {
         let Self { session, run, .. } = *self;
-        let compose = self.parse_project(files).await?;
+        let (compose, resolved) = self.parse_project(files).await?;
 
         // All checks come before the downloads and builds, which can take minutes.
         let (mut spec, is_everywhere) = containers::with_settings(session, &compose, run).await?;
         self.is_everywhere = is_everywhere;
+        sharing::check(session, run, &spec, (&self.written, &resolved)).await?;
         let mut all = Containers::parse(&spec.later.containers)?;
         if let Some(pasted) = run.pasted() {
             let deployed = left_behind::containers_of(session, &compose.name);
@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses the files of a project, and decides about its paths, volumes and networks.
-    async fn parse_project(&mut self, files: &Files) -> Result<Compose> {
+    async fn parse_project(&mut self, files: &Files) -> Result<(Compose, Resolved)> {
         let Self { session, run, .. } = *self;
 
         // The revision keeps the variables that the files use. A release must be the same everywhere, so it sees none.
@@ -180,18 +180,13 @@ impl<'a> Reader<'a> {
         let variables = used.lock().map(|all| all.clone()).unwrap_or_default();
         self.written.add_project(files, &compose, variables);
 
-        let external = external_volumes::of_project(files, &compose, &variable)?;
-        // A service of an earlier release may have left its own copy of such a volume behind.
-        if !run.resume.is_required() {
-            external_volumes::refuse_shared(session, &compose.name, &external).await?;
-        }
-        self.written.external_volumes = external.into_values().collect();
+        let resolved = files.resolve(&variable)?;
 
         for warning in &compose.warnings {
             session.warn(&warning.to_string());
         }
         networks::adapt_to_old_boards(session, &mut compose).await?;
-        Ok(compose)
+        Ok((compose, resolved))
     }
 
     async fn read_pasted(&mut self, pasted: &Pasted) -> Result<ServiceSpec> {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::{finish, temp_dir, until};
+use hedgerow_testkit::{temp_dir, until};
 use serde_json::Value;
 
 use super::shells::Shells;
@@ -64,33 +64,6 @@ fn a_standby_whose_runc_fails_is_not_ready() {
 
     fs::remove_file(runc).unwrap();
     shells.until("app", "it is protected", |it| it["ready"] == true);
-}
-
-#[test]
-fn a_second_project_cannot_have_the_external_volume_of_the_first() {
-    let Some(shells) = Shells::new(1, "") else { return };
-    let run = |service: &str, volume: &str| {
-        shells.write(service, &[(service, "'named:/data', 'plain:/own'", "")]);
-        let file = shells.path(service).join("compose.yaml");
-        let text = fs::read_to_string(&file).unwrap();
-        fs::write(file, text.replacen("named: ,", &format!("named: {volume},"), 1)).unwrap();
-        finish(shells.command_run(service, &[]), "")
-    };
-    run("first", "{external: true, name: media}").json();
-
-    for name in ["media", "first_plain"] {
-        let refused = run("second", &format!("{{external: true, name: {name}}}"));
-        assert!(refused.failure(1, "shared-volume").contains("belongs to first"));
-    }
-    run("second", "{external: true, name: plain}").json();
-    run("first", "{external: true, name: media}").json();
-
-    // As under 0.4.0, the second one has data of its own in a volume of that name.
-    shells.inside("second", "echo own > /data/file");
-    shells.boards[0].json(&["rm", "second"]);
-    run("second", "{external: true, name: media}").failure(1, "shared-volume");
-    finish(shells.command_run("second", &["--resume"]), "").json();
-    assert_eq!(shells.inside("second", "cat /data/file").trim(), "own");
 }
 
 #[test]

@@ -172,3 +172,52 @@ fn cycles_and_too_many_files_are_refused() {
     let chain: Vec<_> = chain.iter().map(|(name, text)| (&**name, &**text)).collect();
     assert!(Folder::new("row", &chain).read("0.yaml").unwrap_err().contains("more than 16 files"));
 }
+
+/// A project that includes the stacks `a` and `b`. Each has one container with these mounts, and declares these volumes.
+fn two_stacks(a: (&str, &str), b: (&str, &str)) -> Folder {
+    let [a, b] = [("a", a), ("b", b)].map(|(name, (mounts, volumes))| {
+        format!("services: {{{name}: {{image: x, volumes: [{mounts}]}}}}\nvolumes: {{{volumes}}}")
+    });
+    let top = "include: [a/compose.yaml, b/compose.yaml]";
+    Folder::new("home", &[("compose.yaml", top), ("a/compose.yaml", &a), ("b/compose.yaml", &b)])
+}
+
+#[test]
+fn included_files_share_a_volume_by_its_key_its_name_or_its_folder() {
+    for (a, b, volume) in [
+        (("'media:/m'", "media: "), ("'media:/m'", "media: {external: true}"), "media"),
+        (("'own:/m'", "own: {name: pics}"), ("'an:/m'", "an: {external: true, name: pics}"), "own"),
+        (("'own:/m'", "own: {name: pics}"), ("'pics:/m'", "pics: {external: true}"), "own"),
+        (("'own:/m'", "own: "), ("'old:/m'", "old: {external: {name: home_own}}"), "own"),
+        (("./media:/m", ""), ("../a/media:/m", ""), "a-media"),
+    ] {
+        let compose = two_stacks(a, b).read("").unwrap();
+        let found = ["a", "b"].map(|name| volumes(container(&compose, name)));
+        assert_eq!(found, [[volume], [volume]], "{a:?} {b:?}");
+        assert_eq!(compose.warnings, [""; 0]);
+    }
+}
+
+#[test]
+fn a_key_that_two_included_files_may_have_by_chance_gets_a_warning() {
+    let compose = two_stacks(("'db:/m'", "db: "), ("'db:/m'", "db: ")).read("").unwrap();
+    assert!(compose.warnings[0].contains("so both are one volume"), "{:?}", compose.warnings);
+}
+
+#[test]
+fn a_key_with_data_keeps_its_volume_when_it_gets_the_name_of_another() {
+    let again = |before: Folder| {
+        let mut known = hedgerow_compose::Known::default();
+        known.before = before.read("").unwrap().containers;
+        let folder = two_stacks(("'x:/m'", "x: {name: one}"), ("'y:/m'", "y: {name: one}"));
+        let options = hedgerow_compose::Options::default();
+        let compose =
+            hedgerow_compose::read_again(&folder.path, &|_| None, &options, &known).unwrap();
+        (["a", "b"].map(|name| volumes(container(&compose, name)).concat()), compose.warnings)
+    };
+
+    assert_eq!(again(two_stacks(("", ""), ("'y:/m'", "y: "))).0, ["y", "y"]);
+    let (found, warnings) = again(two_stacks(("'x:/m'", "x: "), ("'y:/m'", "y: ")));
+    assert_eq!(found, ["x", "y"]);
+    assert!(warnings[0].contains("stay separate"), "{warnings:?}");
+}
