@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
-use crate::remote::edits::{Entry, Form, READ_BYTES_MAX, Walk, fingerprint};
+use crate::remote::edits::{Entry, Form, READ_BYTES_MAX, Walk, fingerprint, hash};
 
 /// The largest file whose lines a revision keeps, and the size of all of them.
 pub(super) const TEXT_BYTES_MAX: usize = 64 * 1024;
@@ -34,6 +35,9 @@ pub(super) struct Listing {
     pub(super) files: Fingerprints,
     /// One fingerprint for all other files. Empty: there are none.
     pub(super) rest: String,
+    /// Of a folder that each order replaces: the [fingerprint](Tree::content) of what its archive holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) content: Option<String>,
     /// The content of some small texts, so that a difference can show their lines.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) texts: BTreeMap<String, String>,
@@ -113,6 +117,36 @@ impl Tree {
         let Ok(top) = self.top() else { return false };
         let inside = self.walk(&top).into_iter().flatten().filter_map(|found| found.status);
         self.parent_folder.status(&self.last).into_iter().chain(inside).any(is_new)
+    }
+
+    /// One fingerprint for all names, owners, modes and contents. Unlike the digest of an archive, it ignores times, so a
+    /// new clone has the same one. Blocks.
+    ///
+    /// None: a file cannot be read, or has changed after `since`, so that an archive from that time may differ.
+    pub(super) fn content(&self, since: SystemTime) -> Option<String> {
+        let since = since.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        let since = (since.as_secs().cast_signed(), since.subsec_nanos());
+        let (top, mut all) = (self.top().ok()?, blake3::Hasher::new());
+        let itself = self.file.is_none().then(PathBuf::new);
+
+        for path in itself.into_iter().chain(self.walk(&top).ok()?.map(|found| found.path)) {
+            let status = top.status(&path).ok()?;
+            let content = if status.is_file() || status.is_link() {
+                hash((&top, &path), &status)?
+            } else if status.is_folder() {
+                top.folder(&path).and_then(|folder| folder.list().map(|_| String::new())).ok()?
+            } else {
+                continue;
+            };
+            if top.status(&path).ok()?.changed > since {
+                return None;
+            }
+
+            let (is_link, Status { uid, gid, mode, .. }) = (status.is_link(), status);
+            all.update(self.name_of(&path).as_os_str().as_encoded_bytes());
+            all.update(format!("\0{is_link} {uid} {gid} {mode} {content}\0").as_bytes());
+        }
+        Some(fingerprint(all.finalize().as_bytes()))
     }
 
     /// The content of a small text file.

@@ -6,7 +6,7 @@
 pub(in crate::orders) mod compare;
 mod confirm;
 mod databases;
-
+mod replace;
 mod rights;
 
 use std::collections::BTreeSet;
@@ -70,6 +70,8 @@ struct Edits<'a> {
     /// The first instance, which has the imported data.
     view: Option<InstanceView>,
     resumed: &'a Resumed,
+    /// A time before the imports were packed.
+    began: SystemTime,
     /// The owner and the mode of the folder of the compose file.
     project: Option<Rights>,
     /// Whether edits cannot reach each instance: further shards get none, and release 0.3.1 knows none.
@@ -107,7 +109,7 @@ pub(in crate::orders) async fn add(
     spec: &mut ServiceSpec,
     written: &mut Written,
     current: Option<&Revision>,
-    resumed: &Resumed,
+    (resumed, began): (&Resumed, SystemTime),
 ) -> Result<()> {
     let missing = std::mem::take(&mut written.missing);
     let has_mounts = |all: &Containers| !all.seeds.is_empty() || !missing.is_empty();
@@ -124,6 +126,7 @@ pub(in crate::orders) async fn add(
         old: containers(current),
         view: session.find(&spec.name).await?,
         resumed,
+        began,
         project: project.as_ref().map(Rights::of),
         needs_texts: has_shards || session.wire().await? < WIRE_EXTENSIONS,
         text_bytes_left: TEXTS_BYTES_MAX,
@@ -179,8 +182,7 @@ impl Edits<'_> {
             && (self.add_texts(&it)
                 || !self.keeps_data(it.volume) && !self.old.can_write(it.volume))
         {
-            self.explain_replacement(&it);
-            return Ok(it.listing);
+            return self.replace(it).await;
         }
 
         it.listing.is_kept = true;
@@ -340,6 +342,7 @@ impl Edits<'_> {
         let edited: BTreeSet<String> =
             edited.map(|(it, _)| it.new.name.display().to_string()).collect();
         let has_edits = !edited.is_empty() || compared.rights.count > 0;
+        let is_unchanged = compared.changes.is_empty() && has_all_files && !has_edits;
         self.explain_edits(&it, &edited);
         self.explain_rights(&mut it, &compared.rights);
 
@@ -350,6 +353,9 @@ impl Edits<'_> {
         }
 
         // An order without edits stays the same revision, from whichever checkout it comes.
+        if is_unchanged && is_current && !self.is_same_checkout(&it) {
+            it.keep_times();
+        }
         if has_all_files && (has_edits || self.is_same_checkout(&it)) {
             it.listing.checkout = Some(self.checkout(&it));
         } else if has_edits || !is_current || it.listing.checkout.is_none() {
@@ -454,17 +460,6 @@ impl Edits<'_> {
             it.listing.new_rights = named
                 .map(|new| (new.path().display().to_string(), rights::describe(new)))
                 .collect();
-        }
-    }
-
-    /// As [`Self::explain_edits`], for a folder that the order brings as a whole.
-    fn explain_replacement(&self, it: &Mounted<'_>) {
-        let is_whole = |before: &&Listing| before.rest.is_empty() && it.listing.rest.is_empty();
-        if let Some(before) = it.before.as_ref().filter(is_whole).filter(|_| self.view.is_some()) {
-            let (old, new) = (&before.files, &it.listing.files);
-            let names =
-                old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
-            self.explain_edits(it, &names.cloned().collect());
         }
     }
 
@@ -647,6 +642,19 @@ impl Edits<'_> {
 }
 
 impl Mounted<'_> {
+    /// A listing knows large files by their times, and each checkout has other ones.
+    fn keep_times(&mut self) {
+        let Some(before) = &self.before else { return };
+        for (name, fingerprint) in &mut self.listing.files {
+            if let Some(earlier) = before.files.get(name).filter(|_| fingerprint.contains('@')) {
+                fingerprint.clone_from(earlier);
+            }
+        }
+        if !self.listing.rest.is_empty() && !before.rest.is_empty() {
+            self.listing.rest.clone_from(&before.rest);
+        }
+    }
+
     fn unsent(&self) -> impl Fn(io::Error) -> Error + use<> {
         let folder = shown(self.path);
         move |why| Error::Failed(format!("cannot send the edits of {folder}: {why}"))

@@ -1,6 +1,7 @@
 //! Fits a specification to the service as it is now: to its data, its revisions, and the releases of the boards.
 
 use std::mem::take;
+use std::time::SystemTime;
 
 use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -38,6 +39,7 @@ impl<'a> Order<'a> {
         run: &'a Run,
         may_resume: bool,
     ) -> Result<Self> {
+        let began = SystemTime::now();
         let mut order = Self::read(session, run).await?;
 
         // The data comes first. It brings the images that have written it, and the search may wait for a removal to end,
@@ -53,7 +55,7 @@ impl<'a> Order<'a> {
 
         // Only a service with the write log can begin with a large import. The edits build on the imports.
         order.choose_large_imports().await?;
-        order.add_edits().await?;
+        order.add_edits(began).await?;
         Ok(order)
     }
 
@@ -111,8 +113,9 @@ impl<'a> Order<'a> {
         Ok(())
     }
 
-    /// Lets the order bring the edits of mounted folders. Only files on this computer can have new ones.
-    async fn add_edits(&mut self) -> Result<()> {
+    /// Lets the order bring the edits of mounted folders. Only files on this computer can have new ones. `began` is
+    /// a time before they were packed.
+    async fn add_edits(&mut self, began: SystemTime) -> Result<()> {
         let Self { session, run, spec, resumed, draft: Draft { history, written, .. }, .. } = self;
         match &run.source {
             Source::Revision(_) => edits::undo_later(spec, history.current()),
@@ -122,7 +125,7 @@ impl<'a> Order<'a> {
                     kept.filter(|(volume, _)| written.imports.contains_key(volume)).collect();
                 Ok(())
             }
-            _ => edits::add(session, run, spec, written, history.current(), resumed).await,
+            _ => edits::add(session, run, spec, written, history.current(), (resumed, began)).await,
         }
     }
 

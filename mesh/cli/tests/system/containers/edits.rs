@@ -483,3 +483,37 @@ fn each_shard_gets_the_edits_of_a_few_texts() {
         });
     }
 }
+
+#[test]
+fn a_new_clone_with_the_same_files_restarts_nothing_and_adds_no_revision() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let home = Home { config: shells.folder("home/config"), shells };
+    let mounts = [("app", "./config:/config:ro, ./data:/data, ./app.conf:/app.conf:ro", "")];
+    let deploy_clone = |day: u32| {
+        home.clone_again();
+        home.shells.on_board(&format!("find home -exec touch -d 2020-01-{day} {{}} +"));
+        home.shells.try_run("home", &mounts, &[]).json();
+        home.shells.boards[0].json(&["history", "home"]).as_array().unwrap().len()
+    };
+    // A listing knows a file of this size only by its time.
+    let large = |letter: &str| letter.repeat(300_000);
+    for name in ["large", "../data/large"] {
+        home.edit(name, &large("a"));
+    }
+    home.edit("../app.conf", "first");
+
+    deploy_clone(11);
+    home.inside("word=kept");
+    assert_eq!(deploy_clone(12), 1);
+    assert_eq!(home.inside("echo $word"), "kept\n");
+    let diff = home.diff().0 + &home.diff_of_volumes();
+    assert!(!diff.contains("./"), "{diff}");
+    assert!(home.set_aside("large").is_empty());
+
+    home.edit("large", &large("b"));
+    assert_eq!(deploy_clone(13), 2);
+    assert_eq!(home.inside("busybox head -c 3 large"), "bbb");
+    fs::set_permissions(home.config.join("large"), fs::Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(deploy_clone(14), 3);
+    assert_eq!(home.inside("busybox stat -c %a large"), "600\n");
+}
