@@ -421,15 +421,18 @@ pub(super) fn absolute_path(path: &Path) -> Result<PathBuf> {
 
 /// Keeps the present image of each name whose newest image has failed its trial, or was rolled back. Another trial
 /// would stop the service for nothing, or would let a bad image pass again.
+///
+/// Returns the tags of registries whose newest image has failed the trial of a `run`.
 pub(super) fn keep_rollback(
     session: &Session,
     run: &Run,
     spec: &mut ServiceSpec,
     history: &History,
-) -> Result<()> {
+) -> Result<BTreeSet<String>> {
+    let mut failed = BTreeSet::new();
     let is_exact = run.is_release || matches!(run.source, Source::Revision(_));
     let current = history.current().filter(|it| !is_exact && !it.is_revoked);
-    let Some((current, mut all)) = current.zip(spec.containers()) else { return Ok(()) };
+    let Some((current, mut all)) = current.zip(spec.containers()) else { return Ok(failed) };
 
     let (present, mut kept) = (current.images(), BTreeSet::new());
     let is_local = |name: &String| current.written.local_images.contains(name);
@@ -443,6 +446,9 @@ pub(super) fn keep_rollback(
             && !is_path(&image.name)
             && history.has_rolled_back(image, run.choices.update != Some(UpdateBy::Restart))
         {
+            if !is_local(&image.name) && history.has_failed_a_run(image) {
+                failed.insert(image.name.clone());
+            }
             image.clone_from(old);
             kept.insert(&old.name);
         }
@@ -460,7 +466,7 @@ pub(super) fn keep_rollback(
             "{name} keeps its image, because the newest {tag} was rolled back. `{command}` tries that one again"
         ));
     }
-    Ok(())
+    Ok(failed)
 }
 
 #[cfg(test)]

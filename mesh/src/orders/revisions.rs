@@ -181,6 +181,14 @@ impl History {
         counts_trials && has_failed || with_it.iter().any(is_rolled_back)
     }
 
+    /// Whether `run` has asked for this image, which has then failed its trial. Nobody has asked for that of a scheduled `pull`.
+    pub(super) fn has_failed_a_run(&self, image: &Image) -> bool {
+        let has_asked = |it: &Revision| it.cause == "run" && it.images().contains(image);
+        self.revisions.iter().any(has_asked)
+            && self.has_rolled_back(image, true)
+            && !self.has_rolled_back(image, false)
+    }
+
     /// If a revision changes more than this image, a typing error or another image may be why it has failed.
     fn changes_only(&self, revision: &Revision, image: &Image) -> bool {
         let before =

@@ -39,8 +39,11 @@ pub(super) async fn run(session: &Session, run: &Run, restored: &Uploads) -> Res
         return give_to_all(order).await;
     }
 
-    let may_lack_edits = order.may_lack_edits();
+    let (may_lack_edits, failed_image) = (order.may_lack_edits(), order.failed_image());
     let started = give_to_master(order, restored).await?;
+    if let Some(error) = failed_image {
+        return Err(error);
+    }
     if !may_lack_edits {
         return Ok(started);
     }

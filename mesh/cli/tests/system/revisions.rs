@@ -217,6 +217,34 @@ fn a_new_image_gets_its_trial_while_the_revisions_cannot_be_read() {
 }
 
 #[test]
+fn a_repeated_deployment_of_an_image_that_has_failed_fails_without_another_trial() {
+    let Some(home) = Home::with_one_board("wan") else { return };
+    let folder = home.dir.path().join("shop");
+    fs::create_dir_all(folder.join("site")).unwrap();
+    for (name, text) in [("compose.yaml", SITE), (".env", "ADMIN=tulip\n"), ("site/big", "")] {
+        fs::write(folder.join(name), text).unwrap();
+    }
+    let deploy = || command(&home, &folder, &["run"]);
+    push(&home, "one");
+    deploy().json();
+
+    push(&home, "");
+    deploy().failure(1, "reverted");
+    let before = history(&home.boards[0], "shop");
+    assert!(deploy().failure(1, "reverted").contains("site:1 has failed an earlier trial"));
+    assert_eq!(history(&home.boards[0], "shop"), before);
+
+    push(&home, "two");
+    deploy().json();
+    until("the corrected image serves", || home.page(0, "version") == "two");
+
+    // No deployment has asked for this image.
+    push(&home, "");
+    command(&home, &folder, &["pull"]).failure(1, "reverted");
+    deploy().json();
+}
+
+#[test]
 fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     let Some(home) = Home::new("sd", "") else { return };
     let folder = home.dir.path().join("shop");

@@ -1,5 +1,6 @@
 //! Fits a specification to the service as it is now: to its data, its revisions, and the releases of the boards.
 
+use std::collections::BTreeSet;
 use std::mem::take;
 use std::time::SystemTime;
 
@@ -14,7 +15,7 @@ use crate::orders::resume::Resumed;
 use crate::orders::revisions::Draft;
 use crate::orders::specs::set_containers;
 use crate::orders::{
-    Result, Run, Session, Source, containers, default_log, history, images, resume,
+    Error, Result, Run, Session, Source, containers, default_log, history, images, resume,
 };
 
 /// An order that is not given yet.
@@ -29,6 +30,8 @@ pub(in crate::orders) struct Order<'a> {
     pub(super) resumed: Resumed,
     /// The imports that are uploaded before the order.
     pub(super) large: Vec<Large>,
+    /// The tags that keep their present image, because their newest one has failed a trial.
+    failed_tags: BTreeSet<String>,
 }
 
 impl<'a> Order<'a> {
@@ -71,7 +74,8 @@ impl<'a> Order<'a> {
             draft.adds_trial = revision.adds_trial;
             draft.source = Some((revision.number, revision.previous));
         }
-        Ok(Self { session, run, spec, is_everywhere, draft, resumed: Resumed::default(), large })
+        let (resumed, failed_tags) = (Resumed::default(), BTreeSet::new());
+        Ok(Self { session, run, spec, is_everywhere, draft, resumed, large, failed_tags })
     }
 
     /// Whether the choices about data are open. A revision has made them, and a service that runs everywhere has no data.
@@ -91,7 +95,9 @@ impl<'a> Order<'a> {
             set_containers(&mut self.spec, &all)?;
         }
 
-        images::keep_rollback(self.session, self.run, &mut self.spec, &self.draft.history)
+        self.failed_tags =
+            images::keep_rollback(self.session, self.run, &mut self.spec, &self.draft.history)?;
+        Ok(())
     }
 
     /// Adds the defaults that all boards of the service must agree on, as far as all can read them.
@@ -127,6 +133,22 @@ impl<'a> Order<'a> {
             }
             _ => edits::add(session, run, spec, written, history.current(), (resumed, began)).await,
         }
+    }
+
+    /// The error for a deployment that has left out an image which it names. A repeated CI job must fail like the first one.
+    /// The editor of the dashboard and a one-off command do not ask for new images.
+    pub(super) fn failed_image(&self) -> Option<Error> {
+        if self.failed_tags.is_empty() || self.run.pasted().is_some() || self.run.one_off.is_some()
+        {
+            return None;
+        }
+        let tags = Vec::from_iter(self.failed_tags.iter().map(String::as_str)).join(", ");
+        let (name, program) = (&self.spec.name, &self.session.program);
+        let message = format!(
+            "the newest {tags} has failed an earlier trial, so {name} runs with its previous image. All other changes are \
+             deployed. Push a corrected image, or try this one again with `{program} pull {name}`"
+        );
+        Some(Error::refused("reverted", message))
     }
 
     /// Whether resumed data may differ from its mounted folders, so that a second order must bring the edits.
