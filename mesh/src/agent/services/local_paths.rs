@@ -1,7 +1,8 @@
 //! Finds the local paths in which a service has data that its standby would lack.
 //!
 //! A local path is not copied. So its files outlive their board only if the standby mounts the same storage. The active
-//! asks the standby about that, and a service with other local data does not count as protected.
+//! asks the standby about that, and a service with other local data does not count as protected. For a path that the
+//! service only reads, a copy is enough: it counts if only one of the two boards has files there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::node::Node;
-use hedgerow_core::service::containers::{Containers, Source};
+use hedgerow_core::service::containers::{Containers, Mount, Source};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::system_paths::is_system_path;
 use hedgerow_core::trust::record::Name;
@@ -76,11 +77,13 @@ pub(in crate::agent) enum Storage {
     Own,
 }
 
-/// An instance that runs here, and that may write to local paths.
+/// An instance that runs here, and that has local paths.
 struct Candidate {
     instance: Instance,
     standby: NodeId,
     paths: BTreeSet<String>,
+    /// Those of `paths` to which a container can write.
+    written: BTreeSet<String>,
 }
 
 /// A local path on this board.
@@ -118,7 +121,7 @@ impl Client {
     }
 
     async fn unshared_paths(&self, candidate: &Candidate, proofs: &mut Proofs) -> Vec<String> {
-        let Candidate { instance, standby, paths } = candidate;
+        let Candidate { instance, standby, paths, written } = candidate;
         let mut unproven = Vec::from_iter(paths.iter().cloned());
         unproven.retain(|path| !proofs.contains(&(*standby, path.clone())));
 
@@ -137,10 +140,15 @@ impl Client {
 
         let answer = self.ask_about_paths(*standby, instance).await.unwrap_or_default();
         for Used { path, has_data, is_on_network, .. } in used {
+            let is_read_only = !written.contains(&path);
             match answer.get(&path) {
                 Some(Storage::SameFolder) => drop(proofs.insert((*standby, path))),
                 // A standby of release 0.4.0 does not answer, and most likely has the share.
                 Some(Storage::Network) | None if is_on_network => {}
+                Some(Storage::OwnFiles) if is_read_only && has_data => {}
+                Some(Storage::Network) if is_read_only => {}
+                // Without an answer, the last result stays.
+                None if is_read_only && !self.services.unshared_paths.has(instance, &path) => {}
                 Some(Storage::OwnFiles) => unshared.push(path),
                 _ if has_data => unshared.push(path),
                 _ => {}
@@ -163,11 +171,11 @@ impl Client {
         timeout(ANSWER_TIMEOUT, ask).await.ok()?
     }
 
-    /// What this board has at each writable local path of an instance.
+    /// What this board has at each local path of an instance.
     pub(in crate::agent) async fn describe_paths(&self, name: Name) -> BTreeMap<String, Storage> {
         let paths = self.query(move |_, node| {
             let (spec, _) = node.ordered(&node.directory().instance_named(&name))?;
-            Some(written_paths(&spec.later.containers))
+            Some(local_paths(&spec.later.containers, |_| true))
         });
         let paths = paths.await.ok().flatten().unwrap_or_default();
 
@@ -190,7 +198,7 @@ impl UnsharedPaths {
         let paths = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(instance)?.clone();
         let text = format!(
             "unprotected: its two boards do not share the files in the local path {}, so a move leaves them behind. To copy them, `run` it with `--state PATH`. \
-             Or mount a network share there on both boards. If it only reads them, add `:ro`. If each board may \
+             Or mount a network share there on both boards. If it only reads them, mount them with `:ro`, and copy them to both boards. If each board may \
              have its own, create {MARKER} there",
             paths.join(", ")
         );
@@ -272,19 +280,25 @@ fn candidates(node: &Node) -> Vec<Candidate> {
     let here = rows.filter(|row| row.active == node.id() && !row.retiring);
     let all = here.filter_map(|row| {
         let (instance, standby) = (row.instance(), row.standby.or(row.fill)?);
-        let mut paths = written_paths(&node.ordered(&instance)?.0.later.containers);
+        let containers = &node.ordered(&instance)?.0.later.containers;
+        let (mut paths, written) = (local_paths(containers, |_| true), written_paths(containers));
         paths.retain(|path| !is_about_the_board(Path::new(path)));
-        (!paths.is_empty()).then_some(Candidate { instance, standby, paths })
+        (!paths.is_empty()).then_some(Candidate { instance, standby, paths, written })
     });
     all.collect()
 }
 
 /// The paths of the board in which these containers can leave data.
 pub(super) fn written_paths(containers: &str) -> BTreeSet<String> {
+    local_paths(containers, |mount| !mount.read_only)
+}
+
+/// The paths of the board that may have data, among the mounts that `counts` accepts.
+fn local_paths(containers: &str, counts: fn(&Mount) -> bool) -> BTreeSet<String> {
     let containers = Containers::parse(containers).unwrap_or_default().containers;
     let mounts = containers.into_iter().flat_map(|container| container.mounts);
     let paths = mounts.filter_map(|mount| match mount.source {
-        _ if mount.read_only || mount.source.is_optional() => None,
+        _ if !counts(&mount) || mount.source.is_optional() => None,
         Source::Board(path) => Some(path),
         Source::Volume(_) | Source::Tmpfs(_) => None,
     });

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::{temp_dir, until};
+use hedgerow_testkit::{board_number, temp_dir, until};
 use serde_json::Value;
 
 use super::shells::Shells;
@@ -41,6 +41,24 @@ fn files_in_a_local_path_are_protected_only_if_the_standby_has_them() {
 
     shells.inside("one", "touch /pictures/.hedgerow-local");
     shells.until("gallery", "the marker counts", |it| it["ready"] == true);
+}
+
+#[test]
+fn a_read_only_local_path_is_protected_only_if_both_boards_have_files_there() {
+    let Some(shells) = Shells::new(2, "") else { return };
+    shells.folder("board");
+    (0..2).for_each(|index| drop(shells.on(index, "mount -t tmpfs own board")));
+    shells.try_run("gallery", &[("one", "'HERE/board:/pictures:ro'", "")], &[]).json();
+    shells.until("gallery", "an empty folder loses nothing", |it| it["ready"] == true);
+
+    let active = board_number(&shells.service("gallery")["active"]);
+    shells.on(active, "echo photo > board/first");
+    until("status names the folder", || problem(&shells, "local-data").is_some());
+    until("no death is survived", || shells.boards[0].status().unwrap()["survives"] != true);
+
+    shells.on(1 - active, "echo photo > board/first");
+    until("a copy is enough", || problem(&shells, "local-data").is_none());
+    shells.until("gallery", "it is protected", |it| it["ready"] == true);
 }
 
 #[test]
