@@ -423,7 +423,7 @@ fn overwritten(files: &Files, new: &Containers, view: &InstanceView) -> Vec<Stri
         let is_same = edited.found == Some(Edited::hash(text.as_bytes()));
         if edited.is_overwritten_by(text) || replaced.contains(volume) && !is_same {
             parts.push(format!(
-                "The file `{name}` was edited in {place}, and the new version overwrites it: to keep it, make your file the same"
+                "The file `{name}` was edited in {place}, and the new version overwrites it: `diff` shows the lines. To keep them, make your file the same"
             ));
         }
         named.insert(volume);

@@ -281,7 +281,12 @@ impl Listing {
 /// Whether people edit a file of this name. Programs keep their own texts in hidden folders, or under other names.
 pub(super) fn is_configuration(name: &str) -> bool {
     let is_hidden = name.split('/').any(|part| part.starts_with('.'));
-    !is_hidden && name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
+    let has_ending = name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending));
+    !is_hidden && (has_ending || is_caddyfile(name))
+}
+
+pub(super) fn is_caddyfile(name: &str) -> bool {
+    name.rsplit('/').next() == Some("Caddyfile") || name.ends_with(".caddy")
 }
 
 /// A fingerprint from the size and the mtime. It uses whole seconds, because an archive stores no fractions.

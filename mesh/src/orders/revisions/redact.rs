@@ -11,7 +11,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{FileKind, Revision, WrittenFile};
-use crate::orders::listing::is_configuration;
+use crate::orders::listing::{is_caddyfile, is_configuration};
 
 pub(in crate::orders) const HIDDEN: &str = "<hidden>";
 /// A name with one of these words in it names a secret.
@@ -41,6 +41,9 @@ const FORWARDS: [&str; 6] = [
     "grpc_pass grpc",
     "uwsgi_pass ",
 ];
+/// In a Caddyfile, a token or a password follows these words without a name of its own.
+const BEFORE_CADDY_SECRETS: [&str; 6] =
+    ["acme_dns", "authorization", "basicauth", "bearer", "dns", "dynamic_dns"];
 /// A name with one of these suffixes gives the location of a secret, and not its value.
 const LOCATIONS: [&str; 3] = ["file", "path", "dir"];
 /// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
@@ -157,9 +160,14 @@ impl Hider {
     pub(in crate::orders) fn mounted(&self, name: &str, text: &str) -> Vec<(String, String)> {
         let has_suffix =
             |word: &str| ENDS.iter().any(|end| word.to_ascii_lowercase().ends_with(end));
+        let is_caddy_secret = |word: &str| {
+            is_caddyfile(name)
+                && BEFORE_CADDY_SECRETS.iter().any(|it| word.eq_ignore_ascii_case(it))
+        };
         let has_secret = |text: &str| {
             let text = FORWARDS.iter().fold(text.to_owned(), |text, it| text.replace(it, " "));
-            text.split(|c| !is_in_name(c)).any(|word| is_secret_name(word) || has_suffix(word))
+            text.split(|c| !is_in_name(c))
+                .any(|word| is_secret_name(word) || has_suffix(word) || is_caddy_secret(word))
         };
         let is_secret = !is_configuration(name) || has_secret(name);
         let (mut open, mut is_secret_section) = (None, false);
@@ -445,9 +453,11 @@ mod tests {
             ("a.yaml", "network_key:\n  - aster\n\n  - aster\ntokens:\n- aster"),
             ("secrets.yaml", "wifi: aster"),
             ("db.txt", "aster"),
+            ("env/caddy", "aster"),
             ("a.conf", "proxy_pass aster\nproxy_pass http://me:aster@app;"),
             ("a.json", "\"accessKey\": \"aster\",\n\"dbPass\": \"aster\""),
             ("a.ini", "[passwords]\nadmin = aster"),
+            ("Caddyfile", "tls {\n  dns duckdns aster\n}\nbasicauth {\n  me aster\n}"),
         ] {
             assert!(!shown(name, text).contains("aster"), "{name}");
         }

@@ -517,3 +517,20 @@ fn a_new_clone_with_the_same_files_restarts_nothing_and_adds_no_revision() {
     assert_eq!(deploy_clone(14), 3);
     assert_eq!(home.inside("busybox stat -c %a large"), "600\n");
 }
+
+#[test]
+fn diff_shows_the_edited_lines_of_a_read_only_caddyfile_but_not_its_token() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let home = Home { config: shells.folder("home/config"), shells };
+    home.edit("../Caddyfile", "reverse_proxy shop:80\n");
+    home.shells.try_run("home", &[("app", "./Caddyfile:/etc/Caddyfile:ro", "")], &[]).json();
+
+    home.shells.stop("home");
+    let in_volume = home.shells.folder_of("home").join("volumes/Caddyfile/Caddyfile");
+    fs::write(in_volume, "reverse_proxy blog:80\nacme_dns duckdns aster\n").unwrap();
+    let diff = home.diff_of_volumes();
+    assert!(
+        diff.ends_with("-reverse_proxy shop:80\n+reverse_proxy blog:80\n+<hidden>\n"),
+        "{diff}"
+    );
+}
