@@ -9,6 +9,8 @@ pub(crate) enum Request {
     Check(String),
     /// This volume. The service must be stopped.
     Volume(String),
+    /// As `Volume`, but the new volume gets no files of an image.
+    EmptyVolume(String),
     /// The files that the containers have outside of their volumes, at their next start.
     Layers,
 }

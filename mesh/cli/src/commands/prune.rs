@@ -9,6 +9,16 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
 use crate::operations::prune::{Item, PruneArgs, Pruned, find, remove};
 
+/// `cp` removes no file, so a database would be mixed with the present one. The board with the files may have no key.
+const WAY_BACK: [&str; 4] = [
+    "To get files back, stop the service, and run the following where you have the operator's key. For a volume, add the \
+     name of its folder to PATH. Unpack a .tar file first.",
+    "  hedgerow volume reset --empty SERVICE VOLUME",
+    "  ssh root@BOARD tar -cC PATH . | hedgerow cp -a - SERVICE:FOLDER",
+    "The first command is only for the files of a whole volume. Without it, the files are merged with the present ones, \
+     which can damage a database.",
+];
+
 const NO_TERMINAL: &str =
     "nothing was removed: add --yes to remove it without confirmation, or --dry-run to list it";
 
@@ -66,9 +76,7 @@ fn to_text(found: &Pruned, can_keep: bool) -> String {
         false => format!("Together {}.", HumanBytes(found.bytes)),
     });
     if can_keep && found.items.iter().any(|it| it.left.at.is_some()) {
-        let back = "To get files back, run `hedgerow cp -a PATH/. SERVICE:FOLDER` on their board. For a \
-                    volume, add the name of its folder to PATH. Unpack a .tar file first.";
-        lines.push(text::wrap(back, 2));
+        lines.extend(WAY_BACK.iter().map(|line| text::wrap(line, 2)));
     }
     if found.items.iter().any(|it| it.left.reason == "repaired") {
         let pieces =

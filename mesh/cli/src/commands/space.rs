@@ -29,6 +29,9 @@ pub(crate) enum VolumeCommand {
         service: ShortName,
         /// The volume, as `volume ls` names it.
         volume: String,
+        /// Leave out the files of the image, so that `cp` can fill the volume of a stopped service.
+        #[arg(long)]
+        empty: bool,
     },
 }
 
@@ -143,8 +146,8 @@ fn disks_of(board: &str, usage: &BoardUsage) -> Vec<(String, [u64; 7])> {
 pub(crate) async fn volume(context: &Context, command: VolumeCommand) -> Outcome {
     match command {
         VolumeCommand::Ls => list_volumes(context).await,
-        VolumeCommand::Reset { service, volume } => {
-            context.show_result(&reset_volume(context, &service, &volume).await?)
+        VolumeCommand::Reset { service, volume, empty } => {
+            context.show_result(&reset_volume(context, &service, &volume, empty).await?)
         }
     }
 }

@@ -109,12 +109,17 @@ pub(crate) async fn roll_back(
     let Undone { revision, newer, started, .. } =
         context.orders().rollback_with_data(name, number).await?;
     let list = context.command(&format!("prune --dry-run {name}"));
-    let back = context.command(&match newer {
-        Some(newer) => format!("rollback {name} {newer} --with-data"),
-        None => "cp -a".to_owned(),
-    });
+    let back = match newer {
+        Some(newer) => {
+            format!(
+                "`{}` brings it back",
+                context.command(&format!("rollback {name} {newer} --with-data"))
+            )
+        }
+        None => "says how to get it back".to_owned(),
+    };
     let sentence = format!(
-        "{name} is as in revision {revision} again, with the data that it had then. The newer data is set aside: `{list}` lists it, and `{back}` brings it back."
+        "{name} is as in revision {revision} again, with the data that it had then. The newer data is set aside: `{list}` lists it, and {back}."
     );
     Ok((revision, started, sentence))
 }

@@ -25,10 +25,12 @@ pub(super) async fn serve(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -
     let (instance, all) = found.await.map_err(failed)?.ok_or_else(|| failed("it has moved"))?;
     let folder = service_folder(&client.home, &instance);
 
-    match details(task)? {
+    let request = details(task)?;
+    let stays_empty = matches!(request, Request::EmptyVolume(_));
+    match request {
         Request::Layers => on_thread(move || discard_layers(&folder)).await?.map_err(failed)?,
         Request::Check(volume) => drop(check(all, &volume)?),
-        Request::Volume(volume) => {
+        Request::Volume(volume) | Request::EmptyVolume(volume) => {
             let all = check(all, &volume)?;
             let lock = client.lock_start(task.service.clone()).await.map_err(failed)?;
             let lock = lock.ok_or_else(|| failed("it has been started meanwhile"))?;
@@ -36,10 +38,11 @@ pub(super) async fn serve(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -
                 return Err(failed(format!("{why}. Start it first")));
             }
 
+            let stays_empty = stays_empty || all.seeds.contains_key(&volume);
             let store = client.store_queue(&task.service).await?;
             let reset = on_thread(move || {
                 let _lock = lock;
-                reset_volume(&folder, store, &all, &volume)
+                reset_volume(&folder, store, &volume, stays_empty)
             });
             pipe.without_work_limit().keep_alive(reset).await??.map_err(failed)?;
         }

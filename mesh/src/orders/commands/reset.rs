@@ -25,6 +25,15 @@ impl Orders {
         self.reset(of, &request(volume.to_owned())).await
     }
 
+    /// As [`Orders::reset_volume`], but the new volume gets no files of an image. It keeps its owner and its mode.
+    ///
+    /// # Errors
+    /// As for [`Orders::reset_volume`].
+    #[doc(hidden)]
+    pub async fn empty_volume(&self, of: &InstanceView, volume: &str) -> Result<()> {
+        self.reset(of, &Request::EmptyVolume(volume.to_owned())).await
+    }
+
     /// Lets the containers of a service lose their files outside of volumes at the next start, as new containers do.
     #[doc(hidden)]
     pub async fn discard_layers(&self, service: &str) {

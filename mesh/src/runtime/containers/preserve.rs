@@ -403,12 +403,12 @@ impl Volumes {
 }
 
 /// Sets a volume of the stopped service in this folder aside, so that it begins as a new one. An import that has filled it is
-/// not repeated. Blocks.
+/// not repeated. With `stays_empty`, it gets no files of an image either. Blocks.
 pub(crate) fn reset_volume(
     service: &Path,
     store: Option<Queue>,
-    all: &Containers,
     name: &str,
+    stays_empty: bool,
 ) -> io::Result<()> {
     let volumes = Volumes::open(service).map_err(io::Error::other)?.with_store(store);
     let folder = &volumes.state.folder;
@@ -419,7 +419,7 @@ pub(crate) fn reset_volume(
     volumes.state.take(Path::new(name), why)?;
 
     // No image gives such a volume its owner.
-    if all.seeds.contains_key(name) {
+    if stays_empty {
         let new = folder.make_folders(name, 0o755)?;
         std::os::unix::fs::fchown(new.open_itself()?, Some(old.uid), Some(old.gid))?;
         new.set_mode("", old.mode)?;

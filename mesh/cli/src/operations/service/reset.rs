@@ -13,6 +13,7 @@ pub(crate) async fn reset_volume(
     context: &Context,
     service: &ShortName,
     volume: &str,
+    stays_empty: bool,
 ) -> Outcome<OrderResult<Done>> {
     let (orders, name) = (context.orders(), Name::capped(&service.to_string()));
     let all = orders.instances_of(&name).await?;
@@ -41,7 +42,11 @@ pub(crate) async fn reset_volume(
     let reset = async {
         orders.stop(&name).await?;
         orders.confirm_data(&name).await?;
-        orders.reset_volume(view, volume, false).await?;
+        if stays_empty {
+            orders.empty_volume(view, volume).await?;
+        } else {
+            orders.reset_volume(view, volume, false).await?;
+        }
         orders.confirm_data(&name).await
     };
     let reset = reset.await;

@@ -122,10 +122,12 @@ impl Restore {
 pub(crate) async fn way_back(context: &Context, services: &[String]) -> String {
     let filter = if let [name] = services { format!(" {name}") } else { String::new() };
     let mut text = format!(
-        "The files that {} had until now are set aside{}{}.",
+        "The files that {} had until now are set aside{}.",
         services.join(", "),
-        context.hint(": `{}` shows their folder", &format!("prune --dry-run{filter}")),
-        context.hint(". To get them back, stop the service, and use `{}` on that board", "cp -a")
+        context.hint(
+            ": `{}` shows their folder, and how to get them back",
+            &format!("prune --dry-run{filter}")
+        ),
     );
 
     for name in services.iter().filter_map(|it| it.parse::<ShortName>().ok()) {

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::chown;
 
+use hedgerow_testkit::until;
+
 use super::shells::Shells;
 
 #[test]
@@ -94,4 +96,31 @@ fn a_disk_of_the_board_is_waited_for_and_later_mounts_pass_as_the_file_says() {
     assert!(why.contains(&format!("remove {}", note.display())), "{why}");
     fs::remove_file(note).unwrap();
     assert_eq!(shells.inside("private", "ls /films"), "");
+}
+
+/// The steps are those that `prune --dry-run` prints.
+#[test]
+fn the_files_that_a_restore_has_replaced_come_back_without_those_of_the_snapshot() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let board = &shells.boards[0];
+    shells.try_run("notes", &[("one", "'named:/data'", "")], &[]).json();
+    shells.inside("one", "echo old > /data/old; busybox chown 70 /data");
+    board.json(&["checkpoint", "notes"]);
+    until("it has a snapshot", || board.states("notes")["states"][0].is_object());
+    let snapshot = board.states("notes")["states"][0]["state"].as_str().unwrap().to_owned();
+    shells.inside("one", "mv /data/old /data/new; busybox chown 71 /data/new");
+    board.json(&["restore", "notes", "--at", &snapshot, "--yes"]);
+    assert_eq!(shells.inside("one", "ls /data"), "old\n");
+
+    assert!(board.text(&["prune", "--dry-run"]).prose().contains("volume reset --empty"));
+    let listed = board.json(&["prune", "--dry-run"]);
+    let entry = listed["items"].as_array().unwrap().iter().find(|it| it["reason"] == "restored");
+    let path = entry.unwrap()["path"].as_str().unwrap();
+    shells.stop("notes");
+    board.json(&["volume", "reset", "--empty", "notes", "named"]);
+    let cp = format!("{} --home {} cp", board.program.display(), board.home.display());
+    shells.on_board(&format!("tar -cC {path}/named . | {cp} -a - notes:/data"));
+    board.json(&["start", "notes"]);
+    let found = shells.inside("one", "busybox stat -c '%n %u' /data /data/*");
+    assert_eq!(found, "/data 70\n/data/new 71\n");
 }
