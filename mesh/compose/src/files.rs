@@ -32,6 +32,8 @@ pub struct Files {
     pub(crate) paths: Vec<PathBuf>,
     /// An additional folder whose `.env` overrides the `.env` next to the first file.
     pub(crate) start: Option<PathBuf>,
+    /// False: the caller's variables take the place of `.env`.
+    pub(crate) reads_dot_env: bool,
     pub(crate) warnings: Vec<(Place, String)>,
     pub(crate) disk: Disk,
 }
@@ -50,7 +52,13 @@ impl Files {
     /// Exactly these files, as with `docker compose -f`.
     pub fn listed(first: PathBuf, others: impl IntoIterator<Item = PathBuf>) -> Self {
         let paths = std::iter::once(first).chain(others).collect();
-        Self { paths, start: None, warnings: Vec::new(), disk: Disk::Real }
+        Self::of_paths(paths)
+    }
+
+    /// The same project, but its `.env` is not read, as with `docker compose --env-file`.
+    #[must_use]
+    pub fn without_dot_env(self) -> Self {
+        Self { reads_dot_env: false, ..self }
     }
 
     /// Turns these files into an in-memory project for the service `name`. The project can read only `texts`, and only
@@ -69,7 +77,7 @@ impl Files {
         let texts = texts.into_iter().map(|(path, text)| (resolve(path), text)).collect();
         let imports = imports.into_iter().map(resolve).collect();
         let disk = Disk::Pasted(Arc::new(Pasted { name, folder, texts, imports }));
-        Self { paths, start: None, warnings: Vec::new(), disk }
+        Self { disk, ..Self::of_paths(paths) }
     }
 
     /// The files that `docker compose` finds in the current folder, or above it. None: there are none.
@@ -81,10 +89,13 @@ impl Files {
         if let Some(files) = Self::of_variable(here, environment)? {
             return Ok(Some(files));
         }
-        let current = std::env::current_dir().unwrap_or_default();
-        let mut folders = std::iter::once(here).chain(current.ancestors().skip(1));
-        let found = folders.find_map(Self::by_default_names);
-        Ok(found.map(|files| Self { start: Some(here.to_owned()), ..files }))
+        Ok(Self::here_or_above().map(|files| Self { start: Some(here.to_owned()), ..files }))
+    }
+
+    /// As [`Files::here`] and [`Files::without_dot_env`]. No `.env` has a say in which files are found.
+    pub fn here_without_dot_env(environment: Environment<'_>) -> Option<Self> {
+        let found = Self::of_list(Path::new(""), environment).or_else(Self::here_or_above);
+        found.map(Self::without_dot_env)
     }
 
     /// The files that `docker compose` finds in this folder. If `path` is a file with a default name, such as
@@ -138,9 +149,18 @@ impl Files {
         &self.paths
     }
 
+    fn of_paths(paths: Vec<PathBuf>) -> Self {
+        Self { paths, start: None, reads_dot_env: true, warnings: Vec::new(), disk: Disk::Real }
+    }
+
+    fn here_or_above() -> Option<Self> {
+        let current = std::env::current_dir().unwrap_or_default();
+        let mut folders = std::iter::once(Path::new("")).chain(current.ancestors().skip(1));
+        folders.find_map(Self::by_default_names)
+    }
+
     fn by_default_names(folder: &Path) -> Option<Self> {
-        let mut files =
-            Self { paths: Vec::new(), start: None, warnings: Vec::new(), disk: Disk::Real };
+        let mut files = Self::of_paths(Vec::new());
         files.add_first(folder, &DEFAULT_NAMES)?;
         files.add_first(folder, &OVERRIDES);
         Some(files)
@@ -164,13 +184,18 @@ impl Files {
         let mut variables = Variables::new(environment, &budget);
         // The warnings are dropped here, because loading the project reads `.env` again and reports them.
         variables.add_folder(folder, &mut Warnings::default())?;
-        let get = |name| variables.get(name).filter(|value| !value.is_empty());
+        Ok(Self::of_list(folder, &|name| variables.get(name)))
+    }
+
+    /// The files that `COMPOSE_FILE` lists.
+    fn of_list(folder: &Path, environment: Environment<'_>) -> Option<Self> {
+        let get = |name| environment(name).filter(|value| !value.is_empty());
         let separator = get("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
         let list = get("COMPOSE_FILE").unwrap_or_default();
         let mut paths =
             list.split(&separator).filter(|it| !it.is_empty()).map(|it| folder.join(it));
         let files = paths.next().map(|first| Self::listed(first, paths));
-        Ok(files.map(|files| Self { start: Some(folder.to_owned()), ..files }))
+        files.map(|files| Self { start: Some(folder.to_owned()), ..files })
     }
 }
 

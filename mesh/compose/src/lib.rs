@@ -51,6 +51,8 @@ pub use resolved::{Resolved, ResolvedService};
 pub use settings::Settings;
 use variables::Variables;
 #[doc(hidden)]
+pub use variables::read_env_files;
+#[doc(hidden)]
 pub use volumes::name_of as volume_of_path;
 use volumes::{Volumes, is_valid_name};
 use warnings::Warnings;

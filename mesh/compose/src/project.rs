@@ -80,7 +80,7 @@ pub(crate) fn load<'a>(
     }
     let mut variables = Variables::new(environment, budget);
     let start = files.start.as_deref().filter(|start| !is_same(start, first_folder));
-    for folder in start.into_iter().chain([first_folder]) {
+    for folder in start.into_iter().chain([first_folder]).filter(|_| files.reads_dot_env) {
         variables.add_folder(folder, loader.warnings)?;
     }
     let explicit = explicit_name(&documents, &variables)?;

@@ -23,6 +23,23 @@ pub(crate) struct Variables<'a> {
     pub(crate) budget: &'a Budget,
 }
 
+/// Reads the files of `--env-file`, each one once, so that it may be a pipe. Returns the variables that `caller` lacks,
+/// and the warnings. Among the files, the last one wins.
+///
+/// # Errors
+/// A file cannot be read, or is invalid.
+#[doc(hidden)]
+pub fn read_env_files(
+    paths: &[PathBuf],
+    caller: &dyn Fn(&str) -> Option<String>,
+) -> Result<(BTreeMap<String, String>, Vec<String>), ComposeError> {
+    let (budget, mut warnings) = (Budget::default(), Warnings::default());
+    let mut variables = Variables::new(caller, &budget);
+    variables.add_files(paths, &mut warnings)?;
+    variables.file.retain(|name, _| caller(name).is_none());
+    Ok((variables.file, warnings.0))
+}
+
 impl<'a> Variables<'a> {
     pub(crate) fn new(caller: &'a dyn Fn(&str) -> Option<String>, budget: &'a Budget) -> Self {
         Self { caller, file: BTreeMap::new(), project_name: None, budget }

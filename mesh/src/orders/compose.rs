@@ -5,7 +5,7 @@
 //! and the data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{env, fs};
+use std::fs;
 
 use hedgerow_containers::stopped;
 use hedgerow_core::service::containers::Containers;
@@ -96,7 +96,7 @@ async fn mark_on_demand(
         return Ok(());
     }
 
-    let mut tools = files.resolve(&|name: &str| env::var(name).ok())?.services;
+    let mut tools = files.resolve(&|name| run.variable(name))?.services;
     tools.retain(|it| !it.profiles.is_empty() && run.stopped.contains(&it.name));
     if !tools.is_empty() && session.find(service).await?.is_some() {
         let present = containers_in(&history::present(session, service).await?.spec);

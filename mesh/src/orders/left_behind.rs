@@ -281,7 +281,7 @@ pub(super) async fn is_former(
 /// The first compose file, unless a new name of its project means a further service.
 fn renamable_file(run: &Run) -> Result<Option<PathBuf>> {
     // With this variable, people run one file several times.
-    let is_intended = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
+    let is_intended = run.variable("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
     let files = run.compose_files()?.filter(|_| !run.is_release && !is_intended);
     Ok(files.map(|files| files.first().to_owned()))
 }

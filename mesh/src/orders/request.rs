@@ -1,6 +1,6 @@
 //! What a caller asks of `run`, and what it gets back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Files, Options};
@@ -22,6 +22,8 @@ pub struct Run {
     pub imports: Vec<String>,
     /// Decisions about the paths of a compose file. For every container, `local` can name docker's socket.
     pub compose: Options,
+    /// Variables for a compose file, which override those of this process. The revision keeps the ones that are used.
+    pub variables: BTreeMap<String, String>,
     /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
     pub set_aside: bool,
     /// Whether new instances continue with the data of a removed service.
@@ -132,6 +134,7 @@ impl Run {
             placing: Placing::default(),
             imports: Vec::new(),
             compose: Options::default(),
+            variables: BTreeMap::new(),
             set_aside: false,
             resume: Resume::default(),
             build: false,
@@ -155,6 +158,11 @@ impl Run {
         }
     }
 
+    /// A variable of the caller.
+    pub(super) fn variable(&self, name: &str) -> Option<String> {
+        self.variables.get(name).cloned().or_else(|| std::env::var(name).ok())
+    }
+
     /// The compose files of the source. None: it is something else.
     ///
     /// # Errors
@@ -163,7 +171,7 @@ impl Run {
         Ok(match &self.source {
             Source::Compose(files) => Some(files.clone()),
             Source::File(path) if is_compose(path) => {
-                Some(Files::at(path, &|name| std::env::var(name).ok())?)
+                Some(Files::at(path, &|name| self.variable(name))?)
             }
             _ => None,
         })

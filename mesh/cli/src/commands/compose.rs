@@ -9,28 +9,17 @@ mod project;
 mod show;
 mod up;
 
-use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
-use std::{env, process};
-
 use self::lifecycle::{DownArgs, Names};
-use self::project::Project;
+use self::project::{Project, ProjectArgs};
 use crate::base::context::Context;
-use crate::base::exit::{Failure, Outcome};
+use crate::base::exit::Outcome;
 use crate::commands::exec::{self, ExecArgs};
 use crate::operations::service::logs::{self, LogsArgs};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ComposeArgs {
-    /// A compose file. May be repeated [default: that of the current folder].
-    #[arg(short, long = "file", value_name = "FILE")]
-    files: Vec<PathBuf>,
-    /// The name of the project [default: that of the file or its folder].
-    #[arg(short, long, value_name = "NAME")]
-    project_name: Option<String>,
-    /// Enable the containers with this profile. May be repeated.
-    #[arg(long = "profile", value_name = "NAME")]
-    profiles: Vec<String>,
+    #[command(flatten)]
+    project: ProjectArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -68,8 +57,7 @@ enum Command {
 /// # Errors
 /// There is no valid compose file, or the command fails.
 pub(crate) async fn compose(context: &Context, args: ComposeArgs) -> Outcome {
-    args.set_variables()?;
-    let project = Project::read(context, args.files)?;
+    let project = Project::read(context, args.project)?;
     match args.command {
         Command::Up(args) => up::up(&project, args).await,
         Command::Down(args) => lifecycle::down(&project, args).await,
@@ -97,25 +85,6 @@ pub(crate) async fn compose(context: &Context, args: ComposeArgs) -> Outcome {
     }
 }
 
-impl ComposeArgs {
-    /// The reader of compose files takes the name and the profiles from the environment. Changing that is unsafe, so
-    /// the program starts again with these variables.
-    fn set_variables(&self) -> Outcome {
-        let profiles = Some(self.profiles.join(",")).filter(|it| !it.is_empty());
-        let all = [("COMPOSE_PROJECT_NAME", &self.project_name), ("COMPOSE_PROFILES", &profiles)];
-        let given = all.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        let missing = Vec::from_iter(given.filter(|(name, it)| env::var(name).as_ref() != Ok(*it)));
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let error = env::current_exe().map_or_else(
-            |error| error,
-            |it| process::Command::new(it).args(env::args_os().skip(1)).envs(missing).exec(),
-        );
-        Err(Failure::failed(format!("cannot start this program again: {error}")))
-    }
-}
-
 /// Changes the help of the argument `id`, which takes services in the command without `compose`.
 fn for_containers(arg: clap::Arg, id: &str, help: &'static str) -> clap::Arg {
     if arg.get_id() == id { arg.value_name("CONTAINER").help(help) } else { arg }
@@ -132,7 +101,7 @@ pub(crate) fn tip(word: &str) -> &'static str {
         "--scale" => "`hedgerow scale PROJECT COUNT` sets the number of replicas",
         "--index" => "`hedgerow exec PROJECT.1` reaches the second replica",
         "--rmi" => "`hedgerow prune` removes unused images",
-        "--env-file" => "name the file `.env`, or export its variables: `set -a; . ./FILE`",
+        "--env-file" | "--profile" => "write that option directly after `compose`",
         "--project-directory" => "change to that folder, or name its file with -f",
         "--set-aside" => "give that option to `hedgerow compose up -d`",
         "--state" | "--local" => "give that option once to `hedgerow run`",

@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
         // The revision keeps the variables that the files use. A release must be the same everywhere, so it sees none.
         let used = Mutex::new(BTreeMap::new());
         let variable = |name: &str| {
-            let of_shell = || std::env::var(name).ok().filter(|_| !run.is_release);
+            let of_shell = || run.variable(name).filter(|_| !run.is_release);
             let value = run.pasted().map_or_else(of_shell, |pasted| pasted.variable(name))?;
             used.lock().ok()?.insert(name.to_owned(), value.clone());
             Some(value)

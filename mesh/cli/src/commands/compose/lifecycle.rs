@@ -2,9 +2,9 @@
 
 use hedgerow::control::schema::ContainerState;
 use hedgerow::orders::{Error, Revision};
-use hedgerow_compose::{Known, Options};
+use hedgerow_compose::Options;
 
-use super::project::{Live, Project, Set, in_order, variable, with_dependencies};
+use super::project::{Live, Project, Set, in_order, with_dependencies};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
 use crate::commands::service::lifecycle::warn_of_edits;
@@ -69,10 +69,7 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
 
 /// Whether the file may have a writable volume besides the `named` ones, such as that of a mounted folder.
 fn may_write_beside(project: &Project<'_>, named: &[String]) -> bool {
-    let (options, known) = (Options::default(), Known::default());
-    let Ok(file) = hedgerow_compose::read_files(&project.files, &variable, &options, &known) else {
-        return true;
-    };
+    let Ok(file) = project.parse(&Options::default()) else { return true };
     let mounts = file.containers.containers.iter().flat_map(|it| &it.mounts);
     let mut volumes = mounts.filter(|it| !it.read_only).filter_map(|it| it.source.volume());
     volumes.any(|volume| named.iter().all(|it| it != volume))

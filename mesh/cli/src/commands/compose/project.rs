@@ -7,7 +7,7 @@ use hedgerow::control::schema::{
     ContainerState, ContainerView, Detail, InstanceView, ServiceState,
 };
 use hedgerow::orders::{Board as _, ComposeFiles, Error, Revision};
-use hedgerow_compose::Resolved;
+use hedgerow_compose::{Compose, Known, Options, Resolved, read_env_files, read_files};
 use hedgerow_core::wire::WIRE_EXTENSIONS;
 
 use crate::base::client::segment;
@@ -18,10 +18,29 @@ use crate::operations::target::{self, Target};
 /// Names of containers.
 pub(super) type Set = BTreeSet<String>;
 
+/// The options before the command.
+#[derive(clap::Args, Debug)]
+pub(super) struct ProjectArgs {
+    /// A compose file. May be repeated [default: that of the current folder].
+    #[arg(short, long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// The name of the project [default: that of the file or its folder].
+    #[arg(short, long, value_name = "NAME")]
+    project_name: Option<String>,
+    /// Enable the containers with this profile. May be repeated.
+    #[arg(long = "profile", value_name = "NAME")]
+    profiles: Vec<String>,
+    /// A file with the variables of the compose file, in place of `.env`. May be repeated.
+    #[arg(long = "env-file", value_name = "FILE")]
+    env_files: Vec<PathBuf>,
+}
+
 pub(super) struct Project<'a> {
     pub(super) context: &'a Context,
     pub(super) files: ComposeFiles,
     pub(super) file: Resolved,
+    /// The variables that the options give. They override those of the shell.
+    pub(super) variables: BTreeMap<String, String>,
 }
 
 /// The first instance of a project that is in the mesh.
@@ -32,16 +51,36 @@ pub(super) struct Live {
 }
 
 impl<'a> Project<'a> {
-    pub(super) fn read(context: &'a Context, listed: Vec<PathBuf>) -> Outcome<Self> {
-        let mut listed = listed.into_iter();
-        let files = match listed.next() {
-            Some(first) => ComposeFiles::listed(first, listed),
-            None => ComposeFiles::here(&variable).map_err(Error::from)?.ok_or_else(|| {
-                usage("there is no compose.yaml in this folder or above it: name a file with -f")
-            })?,
+    pub(super) fn read(context: &'a Context, args: ProjectArgs) -> Outcome<Self> {
+        let ProjectArgs { files, project_name, profiles, env_files } = args;
+        let mut variables = BTreeMap::new();
+        variables.extend(project_name.map(|name| ("COMPOSE_PROJECT_NAME".to_owned(), name)));
+        if !profiles.is_empty() {
+            variables.insert("COMPOSE_PROFILES".to_owned(), profiles.join(","));
+        }
+        let read = read_env_files(&env_files, &|name| variable(&variables, name));
+        let (of_files, warnings) = read.map_err(Error::from)?;
+        warnings.iter().for_each(|it| context.note(&format!("warning: {it}")));
+        variables.extend(of_files);
+
+        let (mut listed, get) = (files.into_iter(), |name: &str| variable(&variables, name));
+        let files = match (listed.next(), env_files.is_empty()) {
+            (Some(first), true) => Some(ComposeFiles::listed(first, listed)),
+            (Some(first), false) => Some(ComposeFiles::listed(first, listed).without_dot_env()),
+            (None, true) => ComposeFiles::here(&get).map_err(Error::from)?,
+            (None, false) => ComposeFiles::here_without_dot_env(&get),
         };
-        let file = files.resolve(&variable).map_err(Error::from)?;
-        Ok(Self { context, files, file })
+        let files = files.ok_or_else(|| {
+            usage("there is no compose.yaml in this folder or above it: name a file with -f")
+        })?;
+        let file = files.resolve(&get).map_err(Error::from)?;
+        Ok(Self { context, files, file, variables })
+    }
+
+    /// Reads the files with all their keys. It asks no board about the mounted paths.
+    pub(super) fn parse(&self, options: &Options) -> Outcome<Compose> {
+        let get = |name: &str| variable(&self.variables, name);
+        Ok(read_files(&self.files, &get, options, &Known::default()).map_err(Error::from)?)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -179,8 +218,9 @@ pub(super) fn with_dependencies(revision: &Revision, names: &Set) -> Set {
     wanted
 }
 
-pub(super) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
+/// One of the `given` variables, or else one of the shell.
+fn variable(given: &BTreeMap<String, String>, name: &str) -> Option<String> {
+    given.get(name).cloned().or_else(|| std::env::var(name).ok())
 }
 
 pub(super) fn usage(message: impl Into<String>) -> Failure {

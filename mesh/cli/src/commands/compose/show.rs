@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use hedgerow::control::schema::{
     ContainerState, ContainerView, Detail, InstanceView, ServiceState,
 };
-use hedgerow::orders::{Error, Revision};
-use hedgerow_compose::{Known, Options};
+use hedgerow::orders::Revision;
+use hedgerow_compose::Options;
 use hedgerow_core::service::containers::Container;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::project::{Project, Set, variable};
+use super::project::{Project, Set};
 use crate::base::context::print;
 use crate::base::exit::{Failure, Outcome};
 use crate::base::text::Table;
@@ -210,9 +210,7 @@ async fn stopped(project: &Project<'_>) -> Outcome<Vec<ContainerView>> {
 }
 
 pub(super) fn config(project: &Project<'_>, args: &ConfigArgs) -> Outcome {
-    let (file, options, known) = (&project.file, Options::default(), Known::default());
-    let read = hedgerow_compose::read_files(&project.files, &variable, &options, &known);
-    let compose = read.map_err(Error::from)?;
+    let (file, compose) = (&project.file, project.parse(&Options::default())?);
     compose.warnings.iter().for_each(|it| project.context.note(&format!("warning: {it}")));
     let containers = compose.containers.containers.into_iter();
     let names = match args {

@@ -149,6 +149,7 @@ pub(super) async fn describe(
     args: &ImageArgs,
 ) -> Outcome<Run> {
     let mut run = Run::new(Source::Compose(project.files.clone()));
+    run.variables.clone_from(&project.variables);
     if live.is_some() {
         let options = RecordedOptions::among(&project.revision().await?.written.options);
         RecordedOptions::apply(options, &mut run)?;
