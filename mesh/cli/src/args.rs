@@ -185,12 +185,6 @@ pub(crate) enum Command {
     Run {
         #[command(flatten)]
         files: FileArgs,
-        /// A path of the compose file whose content belongs to the service and is copied to its standby.
-        #[arg(long, value_name = "PATH")]
-        state: Vec<PathBuf>,
-        /// A path of the compose file that each board has for itself. With /var/run/docker.sock: docker's real socket.
-        #[arg(long, value_name = "PATH")]
-        local: Vec<PathBuf>,
         #[command(flatten)]
         data: DataArgs,
         /// Only print what would happen. Nothing is changed, pulled or built.

@@ -120,17 +120,9 @@ fn run(context: &Context, command: Command) -> Outcome {
             block_on(status::ping(context, &node, count, interval.0))
         }
         Command::Events(args) => block_on(events::events(context, args)),
-        Command::Run { files, state, local, data, dry_run, json: _, choices, image } => {
-            let options = service::Options { state, local };
+        Command::Run { files, data, dry_run, json: _, choices, image } => {
             let recorded = args::recorded_options();
-            block_on(service::run(
-                context,
-                files,
-                (options, choices, data),
-                recorded,
-                dry_run,
-                *image,
-            ))
+            block_on(service::run(context, files, (choices, data), recorded, dry_run, *image))
         }
         Command::Compose(args) => block_on(compose::compose(context, args)),
         Command::Start(names) => block_on(service::lifecycle::start(context, names)),

@@ -19,8 +19,9 @@ use hedgerow_core::service::containers::Containers;
 use self::large::Large;
 use super::listing::shown;
 use super::specs::volumes_of;
-use super::{Error, Progress, Result, Session};
+use super::{Error, Progress, Result, Revision, Session, Written};
 use crate::board::home::ORIGINS;
+use crate::remote::edits::key_of;
 
 /// The folder in [`ORIGINS`] with a marker file for each copy of the files of a service. No service has this name.
 pub(super) const COPIES: &str = ".copies";
@@ -39,6 +40,9 @@ pub(super) async fn add(
 ) -> Result<()> {
     let explicit =
         explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
+    for Import { path, .. } in &explicit {
+        docker::warn_if_used(session, path);
+    }
     let mounted =
         imports.iter().filter(|it| explicit.iter().all(|other| other.volume != it.volume));
     for import in mounted.chain(&explicit) {
@@ -68,6 +72,28 @@ pub(super) async fn add(
         }
     }
     Ok(())
+}
+
+/// Gives each named volume the import that it has in the `current` order, unless this order has another one.
+///
+/// The volume may still lack its files, because the first start has failed. And an order without the import would be
+/// another version.
+pub(super) fn keep(containers: &mut Containers, current: Option<&Revision>, written: &Written) {
+    // Without its files, a revision does not tell which of its imports are mounted paths.
+    let Some(current) = current.filter(|it| !it.is_revoked && !it.written.files.is_empty()) else {
+        return;
+    };
+    let old = current.spec.containers().unwrap_or_default();
+    for volume in volumes_of(containers) {
+        let is_mounted_path = current.written.imports.contains_key(&volume)
+            || written.missing.contains_key(&volume)
+            || old.seeds.contains_key(&key_of(&volume));
+        // With an import, a read-only volume that becomes writable would be filled again.
+        let is_alike = old.can_write(&volume) == containers.can_write(&volume);
+        if let Some(seed) = old.seeds.get(&volume).filter(|_| !is_mounted_path && is_alike) {
+            containers.seeds.entry(volume).or_insert_with(|| seed.clone());
+        }
+    }
 }
 
 /// Explains how to get the files that a job writes into a mounted folder. They never appear in that folder by themselves.

@@ -28,6 +28,10 @@ pub struct Run {
     pub set_aside: bool,
     /// Whether new instances continue with the data of a removed service.
     pub resume: Resume,
+    /// If Docker has volumes for a new compose project, this function gets their description, and says whether to copy
+    /// them. It may block. Without an answer, the order is refused. None: a warning says how to get that data.
+    #[doc(hidden)]
+    pub adopts: Option<fn(&str) -> Option<bool>>,
     /// Whether each image with `build` in a compose file is built, even if it exists.
     pub build: bool,
     /// The images of a compose file for which no registry is asked if the service has them.
@@ -137,6 +141,7 @@ impl Run {
             variables: BTreeMap::new(),
             set_aside: false,
             resume: Resume::default(),
+            adopts: None,
             build: false,
             kept_images: BTreeSet::new(),
             one_off: None,

@@ -17,7 +17,9 @@ use hedgerow_core::service::spec::ServiceSpec;
 
 use super::listing::shown;
 use super::specs::volumes_of;
-use super::{Error, Pasted, Result, Revision, Run, Session, Written, history, left_behind};
+use super::{
+    Error, Pasted, Result, Revision, Run, Session, Written, history, imports, left_behind,
+};
 
 /// How many services are asked for their revisions at the same time.
 const SERVICES_AT_ONCE: usize = 8;
@@ -229,8 +231,12 @@ impl Deployment {
     fn warn_of_empty_volumes(&self, session: &Session, run: &Run, resolved: &Resolved) {
         let is_imported =
             |key: &str| run.imports.iter().any(|import| import.split('=').next() == Some(key));
-        for key in self.stack.docker_names.keys().filter(|key| self.is_new(key)) {
-            if resolved.external_volumes.contains(key)
+        let is_new_project = self.present.as_ref().is_some_and(|it| it.containers.is_empty());
+        for (key, name) in self.stack.docker_names.iter().filter(|(key, _)| self.is_new(key)) {
+            // A new project gets a question or a warning about the data that Docker has.
+            let may_adopt = is_new_project && imports::docker::data_of(name).is_some();
+            if !may_adopt
+                && resolved.external_volumes.contains(key)
                 && !is_imported(key)
                 && !run.resume.is_required()
             {

@@ -103,8 +103,11 @@ pub(crate) fn tip(word: &str) -> &'static str {
         "--rmi" => "`hedgerow prune` removes unused images",
         "--env-file" | "--profile" => "write that option directly after `compose`",
         "--project-directory" => "change to that folder, or name its file with -f",
-        "--set-aside" => "give that option to `hedgerow compose up -d`",
-        "--state" | "--local" => "give that option once to `hedgerow run`",
+        "--set-aside" | "--state" | "--local" | "--import" | "--fresh" | "--resume"
+        | "--update" => "give that option to `hedgerow compose up -d`",
+        "--keep" | "--drill" | "--replicas" | "--shards" | "--spare" | "--constraint" => {
+            "give that option once to `hedgerow run`, or write it below `x-hedgerow`"
+        }
         _ => {
             "Hedgerow has the daily commands and flags of Docker Compose: `hedgerow compose COMMAND --help` lists them"
         }

@@ -15,8 +15,7 @@ pub(crate) mod question;
 pub(crate) mod requirements;
 pub(crate) mod route;
 
-use hedgerow::orders::{Error, Run, Source, Started};
-pub(crate) use hedgerow_compose::Options;
+use hedgerow::orders::{Error, Resume, Run, Source, Started};
 
 use self::data::DataArgs;
 pub(crate) use self::files::FileArgs;
@@ -38,26 +37,24 @@ use crate::operations::target;
 pub(crate) async fn run(
     context: &Context,
     files: FileArgs,
-    (options, choices, data): (Options, Choices, DataArgs),
+    (choices, data): (Choices, DataArgs),
     recorded_options: Vec<String>,
     dry_run: bool,
-    mut image: ImageArgs,
+    image: ImageArgs,
 ) -> Outcome {
-    let imports = std::mem::take(&mut image.imports);
     let build = files.build;
     let source = image.into_service().map(Source::Image);
 
     let mut run = Run::new(source.map_or_else(|| files.source(), Ok)?);
     run.options = recorded_options;
-    run.imports = imports;
     run.build = build;
     run.placing = choices.placing();
     run.choices = choices.into();
-    run.compose = options;
-    data.apply(&mut run, !dry_run && question::has_terminal(context));
-    for path in run.compose.state.iter_mut().chain(&mut run.compose.local) {
-        *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    let can_ask = !dry_run && question::has_terminal(context);
+    if can_ask {
+        run.resume = Resume::Ask(question::resume);
     }
+    data.apply(&mut run, can_ask);
 
     if dry_run {
         return preview::show(context, &run).await;

@@ -23,7 +23,8 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::run`].
     pub async fn up(&self, service: &str, run: &mut Run) -> Result<Started> {
-        if self.session.record_path(service, EMPTIED).exists() {
+        let is_chosen = matches!(run.resume, Resume::Fresh) || run.resume.is_required();
+        if !is_chosen && self.session.record_path(service, EMPTIED).exists() {
             // The record may be stale, so the user learns of the data.
             run.resume = Resume::Warn;
         }

@@ -15,7 +15,7 @@ use crate::orders::resume::Resumed;
 use crate::orders::revisions::Draft;
 use crate::orders::specs::set_containers;
 use crate::orders::{
-    Error, Result, Run, Session, Source, containers, default_log, history, images, resume,
+    Error, Result, Run, Session, Source, containers, default_log, history, images, imports, resume,
 };
 
 /// An order that is not given yet.
@@ -52,6 +52,9 @@ impl<'a> Order<'a> {
         }
         order.draft.history = history::read(session, &order.spec.name, order.is_everywhere).await?;
 
+        // After the choice of the data, because a service that is resumed needs none from Docker.
+        order.fill_named_volumes().await?;
+
         // An image may name a volume, and so decides whether the service has data and needs the write log.
         order.keep_images(may_resume)?;
         order.choose_replication().await?;
@@ -81,6 +84,22 @@ impl<'a> Order<'a> {
     /// Whether the choices about data are open. A revision has made them, and a service that runs everywhere has no data.
     fn is_described(&self) -> bool {
         !self.is_everywhere && !matches!(self.run.source, Source::Revision(_))
+    }
+
+    /// A new compose project may begin with the volumes of Docker, and one that exists keeps its imports.
+    async fn fill_named_volumes(&mut self) -> Result<()> {
+        let Self { session, run, spec, draft, resumed, large, is_everywhere, .. } = self;
+        let files = run.compose_files()?.filter(|_| !run.is_release && !*is_everywhere);
+        let Some((files, mut all)) = files.zip(spec.containers()) else { return Ok(()) };
+
+        let state = session.find(&spec.name).await?.map(|it| it.service_state());
+        if state.is_some_and(|state| state != ServiceState::Removing) {
+            imports::keep(&mut all, draft.history.current(), &draft.written);
+        } else if resumed.is_empty() {
+            let adopted = imports::docker::choose(session, run, &files, &all)?;
+            imports::add(session, &mut all, &[], &adopted, Some(large)).await?;
+        }
+        Ok(set_containers(spec, &all)?)
     }
 
     /// Takes back the new images that the service must not get.

@@ -150,9 +150,6 @@ impl<'a> Reader<'a> {
         if !is_pasted {
             let large = (!run.is_release && !is_everywhere).then_some(&mut self.large);
             imports::add(session, &mut all, &compose.imports, &run.imports, large).await?;
-            if !run.is_release {
-                imports::docker::warn(session, &compose.name, &all).await?;
-            }
             if spec.later.job.is_some() {
                 imports::explain_results(session, &compose);
             }

@@ -41,7 +41,7 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     named.retain(|it| !project.file.external_volumes.contains(it));
     // No board can tell whether the folders of a removed project have data that Docker would keep.
     if context.orders().find(name).await?.is_none() && may_write_beside(project, &named) {
-        let fresh = context.command("run --fresh");
+        let fresh = context.command("compose up -d --fresh");
         let sentence = format!(
             "{name} is not in the mesh, and nothing was changed: it may have data outside of its named volumes. The next \
              `up` continues with any data that `rm` has set aside, and `{fresh}` begins without it."
@@ -56,7 +56,7 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
                  run `{}`, and later `{}`",
                 context.command(&format!("show {name} --to DIR")),
                 context.command(&format!("rm {name}")),
-                context.command("run --fresh"),
+                context.command("compose up -d --fresh"),
             );
             return Err(Failure { message, ..error.into() });
         }

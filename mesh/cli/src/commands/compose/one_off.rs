@@ -15,6 +15,7 @@ use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
 use super::up::{self, ImageArgs};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::commands::exec::{self, ProgramArgs, Signals};
+use crate::commands::service::data::DataArgs;
 use crate::operations::service::lifecycle::stop_one;
 
 /// How long an interrupted command looks for its order, which the boards may still be preparing.
@@ -50,7 +51,8 @@ pub(super) async fn run(project: &Project<'_>, args: RunArgs) -> Outcome {
         project.context.note("The container is removed afterwards, as with --rm.");
     }
     let live = project.live().await?;
-    let mut run = up::describe(project, live.as_ref(), &args.images).await?;
+    let mut run =
+        up::describe(project, live.as_ref(), &args.images, &DataArgs::default(), None).await?;
     run.one_off = Some(name.clone());
     let running = match live.filter(|it| !it.is_stopped()) {
         Some(live) => Some((live, project.revision().await?)),

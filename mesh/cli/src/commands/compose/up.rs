@@ -12,7 +12,9 @@ use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
 use crate::base::text::{print_stderr, wrap};
+use crate::commands::service::data::DataArgs;
 use crate::commands::service::{question, show_started};
+use crate::operations::service::choices::UpdateArgs;
 use crate::operations::service::lifecycle::restart_target;
 use crate::operations::service::logs::show_last_output;
 use crate::operations::service::{RecordedOptions, show_stuck};
@@ -36,9 +38,10 @@ pub(super) struct UpArgs {
     /// Do not start the containers that the named ones depend on.
     #[arg(long)]
     no_deps: bool,
-    /// Apply the files even if that replaces or leaves data of the project. That data is kept until `prune`.
-    #[arg(long)]
-    set_aside: bool,
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    update: UpdateArgs,
     #[command(flatten)]
     images: ImageArgs,
     /// No effect: the project always has exactly the containers of its file.
@@ -79,8 +82,8 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
         )));
     }
     let (mut wanted, before) = (project.enabled(&args.names)?, project.live().await?);
-    let mut run = describe(project, before.as_ref(), &args.images).await?;
-    run.set_aside = args.set_aside;
+    let mut run =
+        describe(project, before.as_ref(), &args.images, &args.data, Some(&args.update)).await?;
     if !wanted.is_empty() {
         wanted = choose(project, before.as_ref(), &mut run, wanted, &args).await?;
     }
@@ -142,21 +145,32 @@ async fn choose(
     Ok(wanted)
 }
 
-/// The order of the files. It keeps the options of the last `hedgerow run`, for which Docker has no flags.
+/// The order of the files. It keeps the options of the present revision, unless the command gives them again.
 pub(super) async fn describe(
     project: &Project<'_>,
     live: Option<&Live>,
     args: &ImageArgs,
+    data: &DataArgs,
+    update: Option<&UpdateArgs>,
 ) -> Outcome<Run> {
     let mut run = Run::new(Source::Compose(project.files.clone()));
     run.variables.clone_from(&project.variables);
-    if live.is_some() {
-        let options = RecordedOptions::among(&project.revision().await?.written.options);
-        RecordedOptions::apply(options, &mut run)?;
-        // A relative path was typed in an unknown folder. The present order has its decision.
-        run.compose.state.retain(|it| it.is_absolute());
-        run.compose.local.retain(|it| it.is_absolute());
+    run.resume = Resume::Ask(always_resume);
+    data.apply(&mut run, question::has_terminal(project.context));
+
+    let mut options = match live {
+        Some(_) => RecordedOptions::among(&project.revision().await?.written.options),
+        None => Vec::new(),
+    };
+    data.record(&mut options);
+    if let Some(update) = update {
+        update.record(&mut options);
     }
+    RecordedOptions::apply(options, &mut run)?;
+    // A relative path was typed in an unknown folder. The present order has its decision.
+    run.compose.state.retain(|it| it.is_absolute());
+    run.compose.local.retain(|it| it.is_absolute());
+
     let is_kept = |it: &&ResolvedService| {
         let policy = args.pull.as_deref().or(it.pull_policy.as_deref());
         matches!(policy, None | Some("missing" | "if_not_present" | "never"))
@@ -168,10 +182,20 @@ pub(super) async fn describe(
     Ok(run)
 }
 
+/// With Docker, a project finds its volumes again after any removal without -v.
+fn always_resume(about: &str) -> Option<bool> {
+    print_stderr(&wrap(about, 2));
+    let warning = "warning: the project continues with that data, but without the options of its last `run`, such as \
+                   --keep. If it had any, repeat that `run`";
+    print_stderr(&wrap(warning, 2));
+    Some(true)
+}
+
 /// What the order would be.
 pub(super) async fn preview(project: &Project<'_>, run: &mut Run) -> Outcome<(Preview, Revision)> {
-    run.resume = Resume::Fresh;
+    let resume = std::mem::replace(&mut run.resume, Resume::Fresh);
     let mut preview = project.context.orders().preview(run).await?;
+    run.resume = resume;
     let revision = preview.revision.take();
     Ok((preview, revision.ok_or_else(|| Failure::failed("the file describes no service"))?))
 }
@@ -179,14 +203,6 @@ pub(super) async fn preview(project: &Project<'_>, run: &mut Run) -> Outcome<(Pr
 /// Gives the order, and waits until the service runs.
 pub(super) async fn order(project: &Project<'_>, run: &mut Run) -> Outcome<Started> {
     let (context, name) = (project.context, project.name());
-    // With Docker, a project finds its volumes again after any removal without -v.
-    run.resume = Resume::Ask(|about| {
-        print_stderr(&wrap(about, 2));
-        let warning = "warning: the project continues with that data, but without the options of its last `run`, such as \
-                       --keep. If it had any, repeat that `run`";
-        print_stderr(&wrap(warning, 2));
-        Some(true)
-    });
     let mut started = context.orders().up(name, run).await;
     if let Err(Error::Undecided(paths)) = &started
         && question::ask(context, paths, &mut run.compose)

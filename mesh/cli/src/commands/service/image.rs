@@ -21,9 +21,6 @@ pub(crate) struct ImageArgs {
         conflicts_with = "FileArgs"
     )]
     pub(crate) volumes: Vec<String>,
-    /// A folder or tar archive with which a new volume begins, such as db=/srv/old/db or db=shop.tar. Also for a file with containers.
-    #[arg(long = "import", value_name = "VOLUME=PATH")]
-    pub(crate) imports: Vec<String>,
     /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.
     #[arg(
         short,
@@ -49,8 +46,7 @@ pub(crate) struct ImageArgs {
 impl ImageArgs {
     /// None: the command names no image.
     pub(super) fn into_service(self) -> Option<ImageService> {
-        let Self { image, name, volumes, ports, env, command, job, imports: _, detach: _detach } =
-            self;
+        let Self { image, name, volumes, ports, env, command, job, detach: _detach } = self;
         let mut service = ImageService::default();
         (service.image, service.name) = (image?, name);
         (service.volumes, service.ports) = (volumes, ports);

@@ -1,4 +1,4 @@
-//! The questions that `run` asks at a terminal.
+//! The questions that `run` and `compose up` ask at a terminal.
 
 use std::io::{self, IsTerminal as _};
 
@@ -7,15 +7,25 @@ use hedgerow_compose::{Decision, Options};
 use crate::base::context::Context;
 use crate::base::text::{print_stderr, wrap};
 
-pub(super) fn has_terminal(context: &Context) -> bool {
+pub(crate) fn has_terminal(context: &Context) -> bool {
     !context.json && io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Proposes to continue with the data of a removed service. None: there is no answer.
 pub(super) fn resume(about: &str) -> Option<bool> {
     print_stderr(&wrap(about, 0));
+    agrees("Continue with that data?")
+}
+
+/// Proposes to copy the volumes of Docker. None: there is no answer.
+pub(super) fn adopt(about: &str) -> Option<bool> {
+    print_stderr(&wrap(about, 0));
+    agrees("Begin with a copy of that data? Docker keeps the original.")
+}
+
+fn agrees(question: &str) -> Option<bool> {
     loop {
-        match &*answer("Continue with that data? [Y/n]")?.trim().to_lowercase() {
+        match &*answer(&format!("{question} [Y/n]"))?.trim().to_lowercase() {
             "" | "y" | "yes" => return Some(true),
             "n" | "no" => return Some(false),
             _ => {}

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, Parser as _, ValueEnum as _};
 use hedgerow::orders::{self, Bytes, DrillEvery, Run};
 
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -61,9 +61,8 @@ pub(crate) struct Choices {
     /// How often the standby tries to start its copy, such as 6h, or `off`.
     #[arg(long, value_name = "TIME")]
     drill: Option<DrillEvery>,
-    /// How a running service gets the changed file.
-    #[arg(long, value_enum)]
-    update: Option<UpdateBy>,
+    #[command(flatten)]
+    update: UpdateArgs,
     /// Run this many instances of a service without data.
     #[arg(long, value_name = "COUNT", conflicts_with = "shards")]
     replicas: Option<u64>,
@@ -85,6 +84,25 @@ pub(crate) struct Choices {
     /// A condition for its boards, such as "node.hostname != pi-3"; may be repeated.
     #[arg(long = "constraint", value_name = "CONDITION")]
     constraints: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct UpdateArgs {
+    /// How a running service gets the changed file.
+    #[arg(long, value_enum)]
+    update: Option<UpdateBy>,
+}
+
+impl UpdateArgs {
+    /// Lets the choice, if there is one, replace that among the options of a revision.
+    pub(crate) fn record(&self, options: &mut Vec<String>) {
+        let Some(value) = self.update.and_then(|it| it.to_possible_value()) else { return };
+        let word = format!("--update={}", value.get_name());
+        if !options.contains(&word) {
+            options.retain(|old| !old.starts_with("--update="));
+            options.push(word);
+        }
+    }
 }
 
 impl Choices {
@@ -123,7 +141,7 @@ impl From<Choices> for orders::Choices {
             Keep::Disk => orders::Keep::Disk,
             Keep::Memory => orders::Keep::Memory,
         });
-        choices.update = flags.update.map(|by| match by {
+        choices.update = flags.update.update.map(|by| match by {
             UpdateBy::Restart => orders::UpdateBy::Restart,
             UpdateBy::Move => orders::UpdateBy::Move,
         });
