@@ -1,5 +1,6 @@
 //! `build` in a compose file: docker or podman on this computer builds the image, and the board imports it from there.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -7,9 +8,10 @@ use std::path::Path;
 use std::process::Stdio;
 
 use hedgerow_compose::{Build, BuildWhen, Compose, not_pasted};
-use hedgerow_core::service::containers::Containers;
+use hedgerow_core::service::containers::{Container, Containers, Logins};
 use tokio::io::AsyncWriteExt as _;
 
+use super::compose::{self, BUILDS};
 use super::images::ENGINES;
 use super::preview::UNREAD;
 use super::{Error, Progress, Result, Run, Session, images, left_behind};
@@ -45,21 +47,30 @@ pub(super) async fn find(
     if run.pasted().is_some() {
         return keep(session, name, containers, builds).await;
     }
+    let current = left_behind::containers_of(session, name).await?.unwrap_or_default();
+    let ahead = built_ahead(session, name, &current);
     if session.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
-        leave_unread(containers, builds);
+        leave_unread(containers, builds, &ahead);
         return Ok(());
     }
 
     let engine = engine().await;
-    let current = left_behind::containers_of(session, name).await?.unwrap_or_default();
     for build @ Build { image, .. } in builds {
         let mut users: Vec<_> =
             containers.containers.iter_mut().filter(|it| it.image.name == *image).collect();
-        let Some(first) = users.first().filter(|it| it.image.digest.is_empty()) else { continue };
+        let is_ahead = ahead.contains_key(image);
+        let Some(first) = users.first().filter(|it| it.image.digest.is_empty() || is_ahead) else {
+            continue;
+        };
+        if is_ahead {
+            images::save_digest(session, image, None);
+        }
 
         let when = if run.build { BuildWhen::Always } else { build.when };
-        // docker may have a much older image of this name, which must not run on the newer data.
         let when = match when {
+            // The image is read from docker again, because the board may have removed it as unused.
+            BuildWhen::Nowhere | BuildWhen::NotInRegistry if is_ahead => BuildWhen::NotLocal,
+            // docker may have a much older image of this name, which must not run on the newer data.
             BuildWhen::Nowhere if images::is_from_registry(session, image) => {
                 BuildWhen::NotInRegistry
             }
@@ -78,22 +89,14 @@ pub(super) async fn find(
         let mut digest = local.clone();
         let may_pull = matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry);
         if may_pull && (local.is_none() || is_change) {
-            let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
-            match images::find(session, None, &mut one, Path::new(""), false).await {
-                Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
-                Err(Error::Image(_)) if local.is_some() => {}
-                Err(Error::Image(why)) => {
-                    session
-                        .note(&format!("No registry gives {image}, so it must be built ({why})."));
-                }
-                Err(other) => return Err(other),
-            }
-            containers.logins.extend(one.logins);
+            let pulled = pull(session, (*first).clone(), local.is_some(), &mut containers.logins);
+            digest = pulled.await?.or(digest);
         }
 
         if let Ok(engine) = &engine
             && local.is_some()
             && digest == local
+            && !is_ahead
         {
             session.note(&format!(
                 "{image} is the image that {engine} has on this computer. `--build` builds it again."
@@ -106,6 +109,57 @@ pub(super) async fn find(
         users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
     }
     Ok(())
+}
+
+/// The digest that a registry gives for the image of a container, if it gives one. Adds the logins that it needs.
+async fn pull(
+    session: &Session,
+    container: Container,
+    is_local: bool,
+    logins: &mut Logins,
+) -> Result<Option<String>> {
+    let image = container.image.name.clone();
+    let mut one = Containers { containers: vec![container], ..Default::default() };
+    let found = images::find(session, None, &mut one, Path::new(""), false).await;
+    logins.extend(one.logins);
+    match found {
+        Ok(()) => return Ok(one.containers.pop().map(|it| it.image.digest)),
+        Err(Error::Image(_)) if is_local => {}
+        Err(Error::Image(why)) => {
+            session.note(&format!("No registry gives {image}, so it must be built ({why})."));
+        }
+        Err(other) => return Err(other),
+    }
+    Ok(None)
+}
+
+/// Builds an image now, and records that the next order takes it. Returns whether it is new to the service.
+///
+/// # Errors
+/// The image cannot be built.
+pub(super) async fn build_ahead(session: &Session, service: &str, build: &Build) -> Result<bool> {
+    let current = left_behind::containers_of(session, service).await?.unwrap_or_default();
+    let engine = engine().await.map_err(|why| no_engine(build, &why))?;
+    let built = build_image(session, engine, build).await?;
+
+    let before = digest_in(&current, &build.image);
+    let is_new = built != before;
+    let mut all = compose::next_images(session, service, BUILDS);
+    all.insert(build.image.clone(), (before.to_owned(), built));
+    compose::save_next_images(session, service, BUILDS, &all);
+    Ok(is_new)
+}
+
+/// The digests of the images that were built since the service got its `current` ones, by their names.
+fn built_ahead(session: &Session, service: &str, current: &Containers) -> BTreeMap<String, String> {
+    let all = compose::next_images(session, service, BUILDS).into_iter();
+    let due = all.filter(|(name, (before, _))| before == digest_in(current, name));
+    due.map(|(name, (_, built))| (name, built)).collect()
+}
+
+/// Empty: no container has an image of this name.
+fn digest_in<'a>(all: &'a Containers, name: &str) -> &'a str {
+    all.containers.iter().find(|it| it.image.name == name).map_or("", |it| &it.image.digest)
 }
 
 /// A pasted file builds nothing. The service keeps the images that were built for it.
@@ -139,18 +193,23 @@ async fn build_or_keep(
             images::current_digest(session, service, &build.image, Error::Build(missing)).await
         }
         (Ok(engine), None) => build_image(session, engine, build).await,
-        (Err(why), None) => Err(Error::Build(format!(
-            "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
-            build.at, build.image
-        ))),
+        (Err(why), None) => Err(no_engine(build, why)),
     }
 }
 
-/// A dry run builds nothing.
-fn leave_unread(containers: &mut Containers, builds: &[Build]) {
+fn no_engine(build: &Build, why: &EngineError) -> Error {
+    Error::Build(format!(
+        "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
+        build.at, build.image
+    ))
+}
+
+/// A dry run builds nothing, so it knows only the images that were built `ahead`.
+fn leave_unread(containers: &mut Containers, builds: &[Build], ahead: &BTreeMap<String, String>) {
     let images = containers.containers.iter_mut().map(|container| &mut container.image);
-    let built = images.filter(|image| builds.iter().any(|build| build.image == image.name));
-    built.for_each(|image| UNREAD.clone_into(&mut image.digest));
+    for image in images.filter(|image| builds.iter().any(|build| build.image == image.name)) {
+        ahead.get(&image.name).map_or(UNREAD, String::as_str).clone_into(&mut image.digest);
+    }
 }
 
 /// The first program that can build, or why there is none.

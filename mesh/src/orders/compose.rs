@@ -1,4 +1,4 @@
-//! What `hedgerow compose` needs beyond the other orders: images that change only after a download, containers that an
+//! What `hedgerow compose` needs beyond the other orders: images that change only after a download or a build, containers that an
 //! order leaves stopped, and a removal after which the project begins empty.
 //!
 //! Docker keeps two of these facts on the computer, and so do the records here. Without a record, `up` keeps the images
@@ -14,25 +14,29 @@ use hedgerow_images::is_path;
 use super::specs::containers_in;
 use super::{Result, Run, Session, Source, history, images};
 
-/// The kind of record with the [`Downloads`] of a service.
-const DOWNLOADS: &str = "downloads";
+/// The kind of record with the [`NextImages`] that `compose pull` has downloaded.
+pub(super) const DOWNLOADS: &str = "downloads";
+/// The kind of record with the [`NextImages`] that `compose build` has made.
+pub(super) const BUILDS: &str = "builds";
 
-/// For each tag, the digest that the service had, and the one that was downloaded. If the service has changed its image
-/// meanwhile, the download may be the older one.
-pub(super) type Downloads = BTreeMap<String, (String, String)>;
+/// For each name of an image, the digest that the service had, and the one for its next order. If the service has changed
+/// its image meanwhile, the latter may be the older one.
+pub(super) type NextImages = BTreeMap<String, (String, String)>;
 
-/// After a rollback, a download of the replaced image would count as new again.
-pub(super) fn forget_downloads(session: &Session, service: &str) {
-    let _ = fs::remove_file(session.record_path(service, DOWNLOADS));
+/// After a rollback, a download or a build of the replaced image would count as new again.
+pub(super) fn forget_next_images(session: &Session, service: &str) {
+    for kind in [DOWNLOADS, BUILDS] {
+        let _ = fs::remove_file(session.record_path(service, kind));
+    }
 }
 
-pub(super) fn downloads(session: &Session, service: &str) -> Downloads {
-    let json = fs::read(session.record_path(service, DOWNLOADS)).unwrap_or_default();
+pub(super) fn next_images(session: &Session, service: &str, kind: &str) -> NextImages {
+    let json = fs::read(session.record_path(service, kind)).unwrap_or_default();
     serde_json::from_slice(&json).unwrap_or_default()
 }
 
-pub(super) fn save_downloads(session: &Session, service: &str, downloads: &Downloads) {
-    session.write_record(service, DOWNLOADS, serde_json::json!(downloads).to_string().as_bytes());
+pub(super) fn save_next_images(session: &Session, service: &str, kind: &str, all: &NextImages) {
+    session.write_record(service, kind, serde_json::json!(all).to_string().as_bytes());
 }
 
 /// Applies [`Run::stopped`] and [`Run::kept_images`]. Call it before the images are looked up.
@@ -54,7 +58,7 @@ pub(super) async fn apply(
         return Ok(());
     };
 
-    let downloads = downloads(session, service);
+    let downloads = next_images(session, service, DOWNLOADS);
     for container in &mut all.containers {
         // No trial would start a stopped container. So its download waits for an order that does.
         let is_used =

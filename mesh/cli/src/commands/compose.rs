@@ -3,17 +3,19 @@
 //! The project is one service of the mesh. `down` only stops it, so that its data stays replicated and in backups.
 //! Docker's "services" are the containers of that service.
 
+mod images;
 mod lifecycle;
 mod one_off;
 mod project;
 mod show;
 mod up;
 
-use self::lifecycle::{DownArgs, Names};
+use self::lifecycle::{DownArgs, Names, RmArgs, StopArgs};
 use self::project::{Project, ProjectArgs};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::commands::exec::{self, ExecArgs};
+use crate::commands::version;
 use crate::operations::service::logs::{self, LogsArgs};
 
 #[derive(clap::Args, Debug)]
@@ -31,7 +33,15 @@ enum Command {
     /// Stop the project. Its data is kept, unless you give -v.
     Down(DownArgs),
     /// Download the newest images. The next `up` tries them.
-    Pull(up::PullArgs),
+    Pull(images::PullArgs),
+    /// Build the images that have `build` in the file. The next `up` tries them.
+    Build(images::BuildArgs),
+    /// List the images of the containers.
+    Images(images::ListArgs),
+    /// Create a new project with its volumes, and start no container.
+    Create(up::CreateArgs),
+    /// Remove stopped containers. Their volumes are kept.
+    Rm(RmArgs),
     /// Run a command in a new container, also while the project is down or keeps failing.
     Run(one_off::RunArgs),
     /// List the containers.
@@ -43,13 +53,19 @@ enum Command {
     #[command(mut_args(|it| for_containers(it, "target", "The container")))]
     Exec(ExecArgs),
     /// Restart containers. Changes of the file have no effect.
-    Restart(Names),
+    Restart(StopArgs),
     /// Stop containers.
-    Stop(Names),
+    Stop(StopArgs),
     /// Start stopped containers, and those that they depend on.
     Start(Names),
     /// Check the files, and print them as one, with the values of their variables.
     Config(show::ConfigArgs),
+    /// Show the version of Hedgerow.
+    Version {
+        /// Print only the number.
+        #[arg(long)]
+        short: bool,
+    },
 }
 
 /// Runs a command for the project.
@@ -57,20 +73,32 @@ enum Command {
 /// # Errors
 /// There is no valid compose file, or the command fails.
 pub(crate) async fn compose(context: &Context, args: ComposeArgs) -> Outcome {
-    let project = Project::read(context, args.project)?;
+    // `version` needs no compose file.
+    let project = || Project::read(context, args.project);
     match args.command {
-        Command::Up(args) => up::up(&project, args).await,
-        Command::Down(args) => lifecycle::down(&project, args).await,
-        Command::Pull(args) => up::pull(&project, args).await,
-        Command::Run(args) => {
-            one_off::run(&Project { context: &context.silent(), ..project }, args).await
+        Command::Up(args) => up::up(&project()?, args).await,
+        Command::Create(args) => up::create(&project()?, args).await,
+        Command::Down(args) => lifecycle::down(&project()?, args).await,
+        Command::Rm(args) => lifecycle::remove(&project()?, args).await,
+        Command::Pull(args) => images::pull(&project()?, args).await,
+        Command::Build(args) => images::build(&project()?, args).await,
+        Command::Images(args) => images::images(&project()?, args).await,
+        Command::Run(args) => one_off::run(&project()?.with_context(&context.silent()), args).await,
+        Command::Ps(args) => show::ps(&project()?, args).await,
+        Command::Restart(StopArgs { names, timeout }) => {
+            let project = project()?;
+            timeout.explain(&project);
+            lifecycle::restart(&project, names).await
         }
-        Command::Ps(args) => show::ps(&project, args).await,
-        Command::Restart(names) => lifecycle::restart(&project, names).await,
-        Command::Stop(names) => lifecycle::stop(&project, names).await,
-        Command::Start(names) => lifecycle::start(&project, names).await,
-        Command::Config(args) => show::config(&project, &args),
+        Command::Stop(StopArgs { names, timeout }) => {
+            let project = project()?;
+            timeout.explain(&project);
+            lifecycle::stop(&project, names).await
+        }
+        Command::Start(names) => lifecycle::start(&project()?, names).await,
+        Command::Config(args) => show::config(&project()?, &args),
         Command::Logs(mut args) => {
+            let project = project()?;
             let names = Vec::from_iter(args.targets.iter().map(ToString::to_string));
             args.targets = project.known(&names)?.iter().map(|it| project.container(it)).collect();
             args.targets.extend(names.is_empty().then(|| project.target()));
@@ -78,10 +106,15 @@ pub(crate) async fn compose(context: &Context, args: ComposeArgs) -> Outcome {
             logs::logs(context, args).await
         }
         Command::Exec(mut args) => {
+            let project = project()?;
             project.known(std::slice::from_ref(&args.target))?;
             args.target = project.container(&args.target).to_string();
             exec::exec(context, args).await
         }
+        Command::Version { short: true } => {
+            context.show(&env!("CARGO_PKG_VERSION"), ToString::to_string)
+        }
+        Command::Version { short: false } => version::version(context).await,
     }
 }
 
@@ -93,11 +126,10 @@ fn for_containers(arg: clap::Arg, id: &str, help: &'static str) -> clap::Arg {
 /// What to do instead of a command or a flag that only Docker has.
 pub(crate) fn tip(word: &str) -> &'static str {
     match word {
-        "build" => "`hedgerow compose up -d --build` builds the images",
         "cp" | "stats" | "events" => "leave out `compose`: Hedgerow has a command of that name",
         "ls" => "`hedgerow ps` lists all projects",
-        "rm" | "kill" | "pause" => "`hedgerow compose stop` stops containers",
-        "-t" | "--timeout" => "set `stop_grace_period` in the compose file",
+        "kill" | "pause" => "`hedgerow compose stop` stops containers",
+        "--volumes" => "`hedgerow volume reset PROJECT VOLUME` empties one volume",
         "--scale" => "`hedgerow scale PROJECT COUNT` sets the number of replicas",
         "--index" => "`hedgerow exec PROJECT.1` reaches the second replica",
         "--rmi" => "`hedgerow prune` removes unused images",

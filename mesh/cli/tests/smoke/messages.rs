@@ -42,8 +42,8 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     assert!(message.contains(printed), "{message}");
     for (args, tip) in [
         (&["up", "-d"][..], "`hedgerow run`"),
-        (&["compose", "build"], "--build`"),
-        (&["compose", "stop", "-t", "5"], "`stop_grace_period`"),
+        (&["compose", "kill"], "compose stop`"),
+        (&["compose", "start", "--import", "db=x"], "compose up -d`"),
         (&["inspect", "shop"], "`hedgerow why"),
         (&["image", "prune"], "prune`"),
         (&["volume", "rm", "data"], "`hedgerow volume ls`"),

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
+use hedgerow_compose::Build;
 use hedgerow_core::service::containers::Image;
 use hedgerow_core::trust::record::Name;
 use hedgerow_images::is_path;
 
+use crate::orders::compose::{BUILDS, DOWNLOADS};
 use crate::orders::specs::{set_containers, volumes_of};
 use crate::orders::{
-    Error, Orders, Result, Resume, Revision, Run, Started, compose, history, images, imports,
-    left_behind,
+    Error, Orders, Result, Resume, Revision, Run, Started, builds, compose, history, images,
+    imports, left_behind,
 };
 
 /// The kind of record which says that the user has dropped the data of a removed service.
@@ -33,7 +35,7 @@ impl Orders {
             let _ = fs::remove_file(self.session.record_path(service, EMPTIED));
             // A stopped container has not got its download yet. After a failed trial, no download may return unasked.
             if run.stopped.is_empty() || matches!(started, Err(Error::Reverted { .. })) {
-                compose::forget_downloads(&self.session, service);
+                compose::forget_next_images(&self.session, service);
             }
         }
         started
@@ -48,7 +50,9 @@ impl Orders {
         let history = history::read(&self.session, service, false).await?;
         let current = history.current().filter(|it| !it.is_revoked);
         let mut all = current.and_then(|it| it.spec.containers()).unwrap_or_default();
-        let (mut downloads, mut new) = (compose::downloads(&self.session, service), Vec::new());
+        let [mut downloads, mut built] =
+            [DOWNLOADS, BUILDS].map(|kind| compose::next_images(&self.session, service, kind));
+        let mut new = Vec::new();
         for name in tags {
             if is_path(name) || current.is_some_and(|it| it.written.local_images.contains(name)) {
                 self.session.note(&format!("{name} comes from no registry."));
@@ -59,10 +63,22 @@ impl Orders {
             let image = Image { name: name.clone(), digest };
             let newest = images::newest(&self.session, &history, &image, &mut all.logins).await?;
             new.extend((newest != image.digest).then(|| name.clone()));
+            built.remove(name);
             downloads.insert(image.name, (image.digest, newest));
         }
-        compose::save_downloads(&self.session, service, &downloads);
+        compose::save_next_images(&self.session, service, DOWNLOADS, &downloads);
+        compose::save_next_images(&self.session, service, BUILDS, &built);
         Ok(new)
+    }
+
+    /// Builds an image for the next order of the project `service`. Returns whether the service has another image of that
+    /// name, or none. Nothing restarts.
+    ///
+    /// # Errors
+    /// Neither docker nor podman works, or the build fails.
+    #[doc(hidden)]
+    pub async fn build(&self, service: &str, build: &Build) -> Result<bool> {
+        builds::build_ahead(&self.session, service, build).await
     }
 
     /// Orders the present revision again, with exactly these containers stopped. The other containers restart.

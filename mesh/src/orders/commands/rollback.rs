@@ -45,7 +45,7 @@ impl Orders {
         undo::mention_data(&self.session, &history.revisions, &target).await;
         let (number, spec) = (target.number, target.spec.clone());
         let run = Run { set_aside, ..Run::of_revision(target, format!("rollback to {number}")) };
-        compose::forget_downloads(&self.session, service);
+        compose::forget_next_images(&self.session, service);
         let started = self.run(&run).await?;
         if let Started::Running(view) = &started {
             edits::warn_of_gaps(&self.session, &spec, view).await;
@@ -111,7 +111,7 @@ impl Orders {
         for index in 0..views.len() {
             before.push(newest(index).await);
         }
-        compose::forget_downloads(&self.session, service);
+        compose::forget_next_images(&self.session, service);
         let started = self.run_with_states(run, &Uploads { states, bytes: 0 }).await?;
         // The way back needs a state of each shard.
         let mut is_kept = true;

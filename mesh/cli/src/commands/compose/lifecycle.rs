@@ -1,10 +1,10 @@
-//! `compose down`, `stop`, `start` and `restart`.
+//! `compose down`, `rm`, `stop`, `start` and `restart`.
 
 use hedgerow::control::schema::ContainerState;
 use hedgerow::orders::{Error, Revision};
 use hedgerow_compose::Options;
 
-use super::project::{Live, Project, Set, in_order, with_dependencies};
+use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
 use crate::commands::service::lifecycle::warn_of_edits;
@@ -19,7 +19,39 @@ pub(super) struct Names {
 }
 
 #[derive(clap::Args, Debug)]
+pub(super) struct Timeout {
+    /// No effect: each container gets its `stop_grace_period`.
+    #[arg(short, long, value_name = "SECONDS", allow_negative_numbers = true)]
+    timeout: Option<i64>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct StopArgs {
+    #[command(flatten)]
+    pub(super) names: Names,
+    #[command(flatten)]
+    pub(super) timeout: Timeout,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct RmArgs {
+    #[command(flatten)]
+    names: Names,
+    /// Stop the containers first.
+    #[arg(short, long)]
+    stop: bool,
+    /// No effect: this command asks no question.
+    #[arg(short, long)]
+    force: bool,
+}
+
+#[derive(clap::Args, Debug)]
 pub(super) struct DownArgs {
+    /// Only these containers, and those that depend on them.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+    #[command(flatten)]
+    timeout: Timeout,
     /// Also -v. Remove the project from the mesh, and set its volumes aside until `prune`.
     #[arg(long)]
     volumes: bool,
@@ -28,15 +60,35 @@ pub(super) struct DownArgs {
     remove_orphans: bool,
 }
 
+impl Timeout {
+    /// The time is a part of the order, because boards also stop containers when no command runs.
+    pub(super) fn explain(&self, project: &Project<'_>) {
+        if self.timeout.is_some() {
+            project.context.note(
+                "warning: -t has no effect. Each container gets the `stop_grace_period` of the compose file, or else 10 s",
+            );
+        }
+    }
+}
+
 pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     let (context, name) = (project.context, project.name());
     // clap gives each -v to `--verbose`. Only one after `down` means the volumes.
     let mut words = std::env::args_os().rev().take_while(|it| it != "down");
-    if !args.volumes && !words.any(|it| it.as_encoded_bytes().starts_with(b"-v")) {
-        stop(project, Names { names: Vec::new() }).await?;
-        context.orders().discard_layers(name).await;
-        return Ok(());
+    let drops_volumes = args.volumes || words.any(|it| it.as_encoded_bytes().starts_with(b"-v"));
+    if drops_volumes && !args.names.is_empty() {
+        let reset = context.command(&format!("volume reset {name} VOLUME"));
+        return Err(usage(format!(
+            "-v would drop the volumes of all containers: name no container, or empty one volume with `{reset}`"
+        )));
     }
+    args.timeout.explain(project);
+    if !drops_volumes {
+        let names = with_dependents(project, project.known(&args.names)?).await?;
+        stop(project, Names { names: names.iter().cloned().collect() }).await?;
+        return discard_files(project, &names, true).await.map(drop);
+    }
+
     let mut named = project.file.volumes.clone();
     named.retain(|it| !project.file.external_volumes.contains(it));
     // No board can tell whether the folders of a removed project have data that Docker would keep.
@@ -65,6 +117,57 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     let prune = context.command(&format!("prune {name}"));
     let sentence = format!("{name} is removed. If it had data, that is set aside until `{prune}`.");
     context.show_result(&OrderResult::done("removed", name, sentence))
+}
+
+/// Runs `compose rm`: stopped containers lose their files outside of volumes.
+pub(super) async fn remove(project: &Project<'_>, args: RmArgs) -> Outcome {
+    let (context, name, names) =
+        (project.context, project.name(), project.known(&args.names.names)?);
+    if args.stop {
+        let silent = context.silent();
+        stop(&project.with_context(&silent), args.names).await?;
+    }
+    let (word, sentence) = if discard_files(project, &names, args.stop).await? {
+        ("removed", format!("The containers of {name} are removed. Its volumes are kept."))
+    } else if args.stop {
+        ("stopped", "The containers are stopped.".to_owned())
+    } else {
+        ("unchanged", "No container was removed.".to_owned())
+    };
+    context.show_result(&OrderResult::done(word, name, sentence))
+}
+
+/// Lets these containers, or all if none is named, begin without their files outside of volumes. A board can do that
+/// only for all containers together. Returns whether it does.
+async fn discard_files(project: &Project<'_>, names: &Set, has_stopped: bool) -> Outcome<bool> {
+    let (context, name) = (project.context, project.name());
+    let Some(live) = project.live().await? else { return Ok(false) };
+    let are_all = names.is_empty()
+        || in_order(&project.revision().await?).iter().all(|it| names.contains(it));
+    // This board may not show a stop yet that the command has just ordered.
+    if are_all && (has_stopped || live.is_stopped()) {
+        context.orders().discard_layers(name).await;
+        return Ok(true);
+    }
+    let down = context.command("compose down");
+    context.note(&format!(
+        "A stopped container keeps its files outside of volumes until it changes, or until `{down}` removes all containers."
+    ));
+    Ok(false)
+}
+
+/// These containers, and all in the present revision that depend on them.
+async fn with_dependents(project: &Project<'_>, mut names: Set) -> Outcome<Set> {
+    if names.is_empty() || project.context.orders().find(project.name()).await?.is_none() {
+        return Ok(names);
+    }
+    let all = project.revision().await?.spec.containers().unwrap_or_default();
+    for container in all.in_order() {
+        if container.after.iter().any(|it| names.contains(&it.container)) {
+            names.insert(container.name.clone());
+        }
+    }
+    Ok(names)
 }
 
 /// Whether the file may have a writable volume besides the `named` ones, such as that of a mounted folder.

@@ -77,6 +77,12 @@ impl<'a> Project<'a> {
         Ok(Self { context, files, file, variables })
     }
 
+    /// The same project, for a step with other output.
+    pub(super) fn with_context<'b>(&self, context: &'b Context) -> Project<'b> {
+        let Self { files, file, variables, .. } = self;
+        Project { context, files: files.clone(), file: file.clone(), variables: variables.clone() }
+    }
+
     /// Reads the files with all their keys. It asks no board about the mounted paths.
     pub(super) fn parse(&self, options: &Options) -> Outcome<Compose> {
         let get = |name: &str| variable(&self.variables, name);

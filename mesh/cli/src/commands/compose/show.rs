@@ -227,7 +227,7 @@ pub(super) fn config(project: &Project<'_>, args: &ConfigArgs) -> Outcome {
 }
 
 /// Prints one name on each line, and no line without a name.
-fn list(project: &Project<'_>, names: Set) -> Outcome {
+pub(super) fn list(project: &Project<'_>, names: Set) -> Outcome {
     if names.is_empty() && !project.context.json {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! `compose up` and `compose pull`.
+//! `compose up` and `compose create`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use hedgerow::orders::{Error, Preview, Resume, Revision, Run, Source, Started};
 use hedgerow_compose::ResolvedService;
 use tokio::time::sleep;
 
-use super::lifecycle::start_containers;
+use super::lifecycle::{Timeout, start_containers};
 use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
@@ -15,7 +15,7 @@ use crate::base::text::{print_stderr, wrap};
 use crate::commands::service::data::DataArgs;
 use crate::commands::service::{question, show_started};
 use crate::operations::service::choices::UpdateArgs;
-use crate::operations::service::lifecycle::restart_target;
+use crate::operations::service::lifecycle::{restart_target, stop_one};
 use crate::operations::service::logs::show_last_output;
 use crate::operations::service::{RecordedOptions, show_stuck};
 
@@ -44,6 +44,22 @@ pub(super) struct UpArgs {
     update: UpdateArgs,
     #[command(flatten)]
     images: ImageArgs,
+    #[command(flatten)]
+    timeout: Timeout,
+    /// No effect: the project always has exactly the containers of its file.
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct CreateArgs {
+    /// Containers that the file must have. All others are created, too.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    images: ImageArgs,
     /// No effect: the project always has exactly the containers of its file.
     #[arg(long, hide = true)]
     remove_orphans: bool,
@@ -62,16 +78,6 @@ pub(super) struct ImageArgs {
     quiet_pull: bool,
 }
 
-#[derive(clap::Args, Debug)]
-pub(super) struct PullArgs {
-    /// Only the images of these containers.
-    #[arg(value_name = "CONTAINER")]
-    names: Vec<String>,
-    /// Print no result.
-    #[arg(short, long)]
-    quiet: bool,
-}
-
 /// Runs `compose up`: orders the project as its files describe it, and starts the chosen containers.
 pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
     let context = project.context;
@@ -81,6 +87,7 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
             "the containers run on boards, and outlive this command: add -d. `{logs}` follows their output"
         )));
     }
+    args.timeout.explain(project);
     let (mut wanted, before) = (project.enabled(&args.names)?, project.live().await?);
     let mut run =
         describe(project, before.as_ref(), &args.images, &args.data, Some(&args.update)).await?;
@@ -115,6 +122,36 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
         wait_until_healthy(project).await?;
     }
     show_started(context, started).await
+}
+
+/// Runs `compose create`: brings a new project into the mesh, with its images and volumes, and starts no container.
+pub(super) async fn create(project: &Project<'_>, args: CreateArgs) -> Outcome {
+    let (context, name) = (project.context, project.name());
+    project.enabled(&args.names)?;
+    let live = project.live().await?;
+    let mut run = describe(project, live.as_ref(), &args.images, &args.data, None).await?;
+
+    if live.is_some() {
+        run.stopped = project.revision().await?.stopped_containers();
+        if args.images.build || preview(project, &mut run).await?.0.change != "unchanged" {
+            let up = context.command("compose up -d");
+            let message = format!(
+                "{name} exists with other settings or images, and a container that does not start could get no trial. \
+                 Nothing was changed: `{up}` deploys the change"
+            );
+            return Err(Failure::new(Exit::Failed, "conflict", message));
+        }
+        let sentence = format!("{name} exists already.");
+        return context.show_result(&OrderResult::done("created", name, sentence));
+    }
+
+    let (_, planned) = preview(project, &mut run).await?;
+    run.stopped = in_order(&planned).into_iter().collect();
+    project.check_stoppable(&planned, &run.stopped).await?;
+    order(project, &mut run).await?;
+    stop_one(context, &project.target()).await?;
+    let sentence = format!("{name} is created. `{}` starts it.", context.command("compose start"));
+    context.show_result(&OrderResult::done("created", name, sentence))
 }
 
 /// Lets the order leave the containers stopped that are not wanted and do not run. Returns all that must start.
@@ -235,33 +272,4 @@ async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Runs `compose pull`: downloads images for the next `up`, and reports which are new. Nothing restarts.
-///
-/// It covers the named containers, or all enabled ones if none is named, unless their `pull_policy` forbids a download.
-pub(super) async fn pull(project: &Project<'_>, args: PullArgs) -> Outcome {
-    let (context, name, names) = (project.context, project.name(), project.known(&args.names)?);
-    let ordered_revision = match project.live().await? {
-        Some(_) => Some(project.revision().await?),
-        None => None,
-    };
-    let is_wanted = |service: &&ResolvedService| {
-        // An image with `build` may exist in no registry. Only an ordered revision records where it came from, and
-        // `download` uses that to skip local images. Without such a revision, the image is left out.
-        (names.contains(&service.name) || names.is_empty() && service.is_enabled)
-            && (!service.has_build || ordered_revision.is_some())
-            && !matches!(service.pull_policy.as_deref(), Some("never" | "build"))
-    };
-    let tags = project.file.services.iter().filter(is_wanted).filter_map(|it| it.image.clone());
-    let sentence = match &context.orders().download(name, &tags.collect()).await?[..] {
-        // --quiet suppresses only the result. The download has already happened.
-        _ if args.quiet => return Ok(()),
-        [] => format!("{name} is up to date."),
-        new => {
-            let up = context.command("compose up -d");
-            format!("Downloaded for the next `{up}`: {}.", new.join(", "))
-        }
-    };
-    context.show_result(&OrderResult::done("pulled", name, sentence))
 }
