@@ -225,7 +225,8 @@ pub(super) async fn follow(session: &Session, goal: &Goal) -> Result<Vec<Instanc
                 (reached_at, is_overdue) = (Instant::now(), false);
             }
 
-            let is_slow = is_starting(view) && begun.elapsed() > SLOW_START;
+            let is_slow =
+                is_starting(view) && begun.elapsed() > SLOW_START && preparation.activity.is_none();
             if is_slow && std::mem::take(&mut may_explain) {
                 session.note(&format!(
                     "{active} prepares the images and the data. That may take minutes."
@@ -233,6 +234,7 @@ pub(super) async fn follow(session: &Session, goal: &Goal) -> Result<Vec<Instanc
             }
             if !all_serve && noted_at.elapsed() > NOTE_INTERVAL {
                 noted_at = Instant::now();
+                let why = preparation.activity.as_ref().unwrap_or(why);
                 let note = format!("{instance} is still {state} on {active}: {why}");
                 session.note(note.trim_end_matches([':', ' ']));
             }

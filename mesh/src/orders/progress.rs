@@ -1,5 +1,6 @@
-//! Asks a board for the [progress](hedgerow_copies::progress) of its work on the data of an instance, and shows it.
+//! Asks a board for the [progress](hedgerow_copies::progress) of its work for an instance, and shows it.
 
+use std::future::pending;
 use std::time::{Duration, Instant};
 
 use hedgerow_copies::progress::{Phase, Report, Watchdog};
@@ -13,21 +14,31 @@ use super::Session;
 
 /// The board logs each question, and each answer is a line of output.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
+/// The first question comes sooner, so that a short wait has its reason, too.
+const FIRST_ASK: Duration = Duration::from_secs(3);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Follows the work of a board before the start of one instance.
 pub(super) struct Preparation {
     watchdog: Watchdog,
-    asked_at: Instant,
+    ask_at: Instant,
     was_working: bool,
     /// Why the work does not advance, for people.
     pub(super) fault: Option<String>,
+    /// What else the start has waited for at the last question, for people.
+    pub(super) activity: Option<String>,
 }
 
 impl Preparation {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Self { watchdog: Watchdog::new(now), asked_at: now, was_working: false, fault: None }
+        Self {
+            watchdog: Watchdog::new(now),
+            ask_at: now + FIRST_ASK,
+            was_working: false,
+            fault: None,
+            activity: None,
+        }
     }
 
     /// Whether the time for the start begins again. With `is_overdue`, the board is asked at once.
@@ -37,12 +48,13 @@ impl Preparation {
         it: &InstanceView,
         is_overdue: bool,
     ) -> bool {
-        let is_due = is_overdue || self.asked_at.elapsed() > ASK_INTERVAL;
+        let is_due = is_overdue || Instant::now() > self.ask_at;
         let Some(board) = it.boards.first().filter(|_| is_due && !it.failing) else { return false };
         let mut report = ask_for_progress(session, *board, &it.instance).await;
         // A service that never becomes healthy is captured, too.
         report.work.remove(&Phase::Capture);
         show_progress(session, &it.instance, &report);
+        show_activity(session, &it.instance, &report, &mut self.activity);
         self.on_report(&report, Instant::now())
     }
 
@@ -51,7 +63,8 @@ impl Preparation {
         let is_stalled = has_work && self.watchdog.is_stalled(&report.work, now);
         let stall =
             is_stalled.then(|| "the work on its data makes no progress: check the disk".to_owned());
-        (self.asked_at, self.fault) = (now, report.fault.as_deref().map(clean).or(stall));
+        self.ask_at = now + ASK_INTERVAL;
+        self.fault = report.fault.as_deref().map(clean).or(stall);
         // The work may have ended just now, and the start needs its full time.
         std::mem::replace(&mut self.was_working, has_work && !is_stalled) || self.was_working
     }
@@ -76,6 +89,31 @@ pub(super) async fn showing_progress<T>(
     }
 }
 
+/// Waits for the result of an order for an instance that exists. Meanwhile, it shows what the boards wait for while they
+/// prepare and try the new version.
+pub(super) async fn showing_activity<T>(
+    session: &Session,
+    before: Option<&InstanceView>,
+    result: impl Future<Output = T>,
+) -> T {
+    let show = async {
+        let Some(InstanceView { instance, boards, .. }) = before else { return pending().await };
+        let mut shown = vec![None; boards.len()];
+        sleep(FIRST_ASK).await;
+        loop {
+            for (board, shown) in boards.iter().zip(&mut shown) {
+                let report = ask_for_progress(session, *board, instance).await;
+                show_activity(session, instance, &report, shown);
+            }
+            sleep(ASK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        result = result => result,
+        never = show => never,
+    }
+}
+
 /// The report is empty if the board does not answer, or runs an older release.
 async fn ask_for_progress(session: &Session, board: NodeId, instance: &str) -> Report {
     let ask = Box::pin(session.first_answer(board, instance, Verb::GetProgress, &()));
@@ -83,6 +121,15 @@ async fn ask_for_progress(session: &Session, board: NodeId, instance: &str) -> R
         return Report::default();
     };
     report
+}
+
+/// Shows the activity of a report, unless it is the one that was `shown` last.
+fn show_activity(session: &Session, instance: &str, report: &Report, shown: &mut Option<String>) {
+    let activity = report.activity.as_deref().map(clean);
+    if let Some(text) = activity.as_ref().filter(|_| activity != *shown) {
+        session.note(&format!("Waiting for {instance}: {text}."));
+    }
+    *shown = activity;
 }
 
 fn show_progress(session: &Session, instance: &str, report: &Report) {
@@ -113,7 +160,7 @@ mod tests {
         let (mut preparation, start) = (Preparation::new(), Instant::now());
         let mut advances = |round: u32, bytes: Option<u64>| {
             let work = bytes.map(|it| (Phase::Prepare, it)).into_iter().collect();
-            preparation.on_report(&Report { work, fault: None }, start + WORK_MAX * round)
+            preparation.on_report(&Report { work, ..Report::default() }, start + WORK_MAX * round)
         };
         assert!(!advances(0, None));
         assert!(advances(2, Some(1)) && advances(4, Some(2)));

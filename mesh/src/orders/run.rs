@@ -24,7 +24,7 @@ use super::states::upload::Uploads;
 use super::trial::Trial;
 use super::{
     Error, Progress, Result, Run, Session, Started, confirm, everywhere, follow, history,
-    left_behind, lifecycle, memory_limits, resume, trial, undo,
+    left_behind, lifecycle, memory_limits, progress, resume, trial, undo,
 };
 use crate::notes::everywhere::EverywhereAction;
 use crate::runtime::calendar;
@@ -112,7 +112,8 @@ async fn order_and_wait(
     let before = session.instances_of(&name).await?;
 
     let preparing = session.step(Progress::Began(&format!("{name} is being prepared")));
-    trial::order(session, spec, trial, uploads, accepted).await?;
+    let ordered = Box::pin(trial::order(session, spec, trial, uploads, accepted));
+    progress::showing_activity(session, before.first(), ordered).await?;
     left_behind::save_outline(session, spec);
     drop(preparing);
 

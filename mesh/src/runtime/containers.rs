@@ -97,7 +97,7 @@ impl Backend for Oci {
 
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
         let (state, all) = state.needs(thread, job, self.with_disks(job))?;
-        let (state, ()) = state.needs(thread, job, self.images.check(&all, &job.swarm))?;
+        let (state, ()) = state.needs(thread, job, self.images.check(&all, job))?;
         let store = state.queue(job).ok();
         state.prepare(thread, job, None, thread.launch())?;
         // This populates new volumes, so the standby gets their files.
@@ -158,7 +158,7 @@ impl Oci {
     /// Whether a start would succeed, as far as that can be known without the data of the service.
     fn check_start(&self, job: &Job) -> Result<(), OciError> {
         let all = self.check_needs(job)?;
-        self.images.check(&all, &job.swarm)?;
+        self.images.check(&all, job)?;
         Ok(can_start(&self.shims.disk, need_veth(&all.containers))?)
     }
 

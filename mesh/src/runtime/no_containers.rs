@@ -31,6 +31,10 @@ impl Images {
         match *self {}
     }
 
+    pub(crate) fn activity(&self, _: &str) -> Option<String> {
+        match *self {}
+    }
+
     pub(crate) fn having(&self, _: Vec<String>) -> Vec<String> {
         match *self {}
     }

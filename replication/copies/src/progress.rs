@@ -42,6 +42,8 @@ pub struct Report {
     pub work: BTreeMap<Phase, u64>,
     /// Why the board cannot get the state from which the instance starts.
     pub fault: Option<String>,
+    /// What else its start waits for, such as an image or a health check. The text is for users.
+    pub activity: Option<String>,
 }
 
 /// Measures the thread that has made it, until it is dropped.

@@ -67,7 +67,7 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         }
         Verb::Scrub => Ok(client.scrub_now(&task.service, pipe).await.map(|()| 0)?),
         Verb::GetProgress => {
-            Ok(pipe.send_json(&client.progress_of(&task.service)).await.map(|()| 0)?)
+            Ok(pipe.send_json(&client.progress_of(&task.service).await).await.map(|()| 0)?)
         }
         Verb::GetUpload => super::states::get_upload(&task, client, pipe).await,
         #[cfg(feature = "containers")]

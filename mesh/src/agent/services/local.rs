@@ -137,6 +137,30 @@ impl LocalInstance {
         supervisor_socket::ask(&folder, &name, request).await
     }
 
+    /// Names the containers that are not ready yet, for users. None: there is no such container.
+    pub(in crate::agent) async fn awaited_containers(&self) -> Option<String> {
+        let describe = |it: ContainerView| {
+            let name = &it.name;
+            match it.state {
+                ContainerState::Running if it.healthy == Some(false) => {
+                    Some(format!("{name} has not passed its health check yet"))
+                }
+                ContainerState::Restarting => Some(format!("{name} has ended, and starts again")),
+                ContainerState::Waiting => {
+                    let ordered = self.containers.iter().find(|ordered| ordered.name == *name)?;
+                    let first = Vec::from_iter(ordered.after.iter().map(|it| &*it.container));
+                    Some(match &first[..] {
+                        [] => format!("{name} is starting"),
+                        first => format!("{name} waits for {}", first.join(" and ")),
+                    })
+                }
+                _ => None,
+            }
+        };
+        let all = Vec::from_iter(self.detail().await.containers.into_iter().filter_map(describe));
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
     pub(in crate::agent) async fn detail(&self) -> Detail {
         let runs = self.run_id().is_some();
         let reported = match runs && !self.containers.is_empty() {

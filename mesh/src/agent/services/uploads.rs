@@ -79,9 +79,16 @@ impl UploadFetcher {
 
 impl Client {
     /// Serves `Verb::GetProgress`. It does not touch the disk, which may be busy.
-    pub(in crate::agent) fn progress_of(&self, instance: &str) -> Report {
+    pub(in crate::agent) async fn progress_of(&self, instance: &str) -> Report {
         let work = progress::of(&self.service_folder(instance));
-        Report { work, fault: self.services.waiting.of(instance) }
+        let mut activity = self.images().ok().and_then(|images| images.activity(instance));
+        if activity.is_none()
+            && let Ok(local) = self.local_instances(|it| it.instance == instance).await
+            && let Some(local) = local.first()
+        {
+            activity = local.awaited_containers().await;
+        }
+        Report { work, fault: self.services.waiting.of(instance), activity }
     }
 
     /// Makes an upload of the state that begins with the part `first`, and returns its id.

@@ -1,5 +1,6 @@
 //! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
 
+mod activity;
 mod backup;
 mod judged;
 pub(super) mod seeds;
@@ -30,6 +31,7 @@ use hedgerow_sys::threads::SpawnThread as _;
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
 
+use self::activity::Activities;
 use super::blobs::fetch::{BlobFetcher, Wanted};
 use super::blobs::{self, Found};
 use super::preserve::Volumes;
@@ -58,6 +60,7 @@ pub(crate) struct Images {
     slots: Semaphore,
     /// When images were removed last.
     cleaned_at: Mutex<Instant>,
+    activities: Activities,
 }
 
 /// Other boards as a source of blobs for the store. If the third field is set, only that board is asked.
@@ -86,6 +89,7 @@ impl Images {
             fetcher: BlobFetcher::default(),
             slots: Semaphore::new(blobs::SENT_MAX),
             cleaned_at: Mutex::new(Instant::now()),
+            activities: Activities::default(),
         }))
     }
 
@@ -97,6 +101,11 @@ impl Images {
         let imported = self.store().and_then(|store| store.import(path));
         self.postpone_cleanup();
         imported.map(|image| image.digest)
+    }
+
+    /// What this board does with the images or the imports of an instance now. The text is for users.
+    pub(crate) fn activity(&self, instance: &str) -> Option<String> {
+        self.activities.of(instance)
     }
 
     /// The paths at which an image expects volumes. None: the image is not here. Blocks.
@@ -217,7 +226,7 @@ impl Images {
         let ordered = super::containers_of(job)?;
         let mut containers = ordered.clone();
         containers.seeds.retain(|key, _| !key.ends_with(containers::EDITS));
-        let images = self.get(&containers, swarm)?;
+        let images = self.get(&containers, job)?;
         let store = self.store()?;
         let mut plan = Plan {
             service: instance.to_string(),
@@ -240,7 +249,10 @@ impl Images {
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
         let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
         let source = |packer| Peers(&self.fetcher, swarm, packer);
+        let unpacking =
+            self.activities.begin(instance, "the imported files are being unpacked".into());
         seeds::populate(&containers, &folder.join(VOLUMES), &store, source)?;
+        drop(unpacking);
         if let Some(volumes) = volumes {
             volumes.record_images(&containers);
             let recorded = volumes.record_imports(&containers, &new);
@@ -328,8 +340,8 @@ impl Images {
     }
 
     /// Gets the images of these containers, and checks that they have the users and the programs. Blocks.
-    pub(super) fn check(&self, containers: &Containers, swarm: &Swarm) -> Result<(), OciError> {
-        let images = self.get(containers, swarm)?;
+    pub(super) fn check(&self, containers: &Containers, job: &Job) -> Result<(), OciError> {
+        let images = self.get(containers, job)?;
         let has_layers = containers.disk || containers.memory;
         Ok(planned(containers, &images)
             .iter()
@@ -364,7 +376,8 @@ impl Images {
     }
 
     /// Gets the images of these containers. Blocks.
-    fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, OciError> {
+    fn get(&self, containers: &Containers, job: &Job) -> Result<Vec<Image>, OciError> {
+        let Job { instance, swarm, .. } = job;
         if !geteuid().is_root() {
             return Err(OciError::NotRoot);
         }
@@ -380,7 +393,9 @@ impl Images {
                 return Ok(image);
             }
             tracing::info!(image = image.name, "fetching");
-            let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
+            let text = format!("the image {} is being downloaded", image.name);
+            let activity = self.activities.begin(instance, text);
+            let progress = |progress| activity.on_progress(&image.name, progress);
             store
                 .with_logins(&containers.logins)
                 .fetch(&image.name, &image.digest, &Peers(&self.fetcher, swarm, None), &progress)

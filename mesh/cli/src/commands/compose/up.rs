@@ -258,6 +258,7 @@ async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
         ContainerState::Running => it.healthy != Some(false),
         state => matches!(state, ContainerState::Exited | ContainerState::Stopped),
     };
+    let mut shown = Vec::new();
     while let Some(live) = project.live().await? {
         if live.view.failing {
             let message = format!("{} is not healthy: {}", project.name(), live.view.why);
@@ -268,6 +269,12 @@ async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
             !live.containers.is_empty() || live.is_stopped() || live.view.job.is_some();
         if has_answered && live.containers.iter().all(is_settled) {
             break;
+        }
+        let awaited = live.containers.iter().filter(|it| !is_settled(it));
+        let awaited = Vec::from_iter(awaited.map(|it| it.name.clone()));
+        if !awaited.is_empty() && awaited != shown {
+            project.context.note(&format!("Waiting for the health of {}.", awaited.join(", ")));
+            shown = awaited;
         }
         sleep(POLL_INTERVAL).await;
     }
