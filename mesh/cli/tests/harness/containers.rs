@@ -43,8 +43,16 @@ impl Home {
 
     /// Like `new`, with only the first board.
     pub(crate) fn with_one_board(preset: &str) -> Option<Self> {
+        Self::with_one_board_through(preset, &[])
+    }
+
+    /// Like `with_one_board`, through `wrapper`: a program with its arguments.
+    pub(crate) fn with_one_board_through(preset: &str, wrapper: &[&str]) -> Option<Self> {
+        let options = ["--preset", preset, "--listen", "/ip4/0.0.0.0/tcp/0"];
         Self::with_boards("", |lan| {
-            form_mesh(HEDGEROW, 1, |board, host| lan.up(board, host, "pi-0", preset))
+            form_mesh(HEDGEROW, 1, |board, host| {
+                lan.up_through(board, host, "pi-0", wrapper, &options)
+            })
         })
     }
 

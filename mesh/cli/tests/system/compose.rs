@@ -1,5 +1,8 @@
 //! `hedgerow compose` does what `docker compose` does, and `pull --schedule` updates without an operator.
 
+mod adoption;
+mod commands;
+
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
