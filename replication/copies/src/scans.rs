@@ -112,7 +112,7 @@ impl Scans<'_> {
         let since = Instant::now();
         if let Some(freezer) = freezer {
             *frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
-            self.flush_all()?;
+            flush_all(&self.server)?;
         }
 
         let end = self.server.hold().map_err(failed)?.end;
@@ -124,18 +124,6 @@ impl Scans<'_> {
         Ok(since.elapsed())
     }
 
-    /// Waits for the pages that a frozen service has mapped. One flush waits only for a second.
-    fn flush_all(&self) -> Result<(), CaptureFailure> {
-        let mut before = None;
-        for _ in 0..FLUSHES_MAX {
-            let changes = self.server.flush().map_err(CaptureFailure::FileServer)?.changes;
-            if before.replace(changes) == Some(changes) {
-                return Ok(());
-            }
-        }
-        Err(CaptureFailure::Changed("its files change although it is frozen".to_owned()))
-    }
-
     /// Reads what has changed before `end`. Reads everything if the log does not list the changes.
     fn scan(&mut self, end: Option<Position>, is_held: bool) -> Result<(), CaptureFailure> {
         let between = self.scanned.take().zip(end);
@@ -145,6 +133,18 @@ impl Scans<'_> {
         *self.scanned = end;
         Ok(())
     }
+}
+
+/// Waits for the pages that a frozen service has mapped. One flush waits only for a second.
+pub(crate) fn flush_all(server: &Control) -> Result<(), CaptureFailure> {
+    let mut before = None;
+    for _ in 0..FLUSHES_MAX {
+        let changes = server.flush().map_err(CaptureFailure::FileServer)?.changes;
+        if before.replace(changes) == Some(changes) {
+            return Ok(());
+        }
+    }
+    Err(CaptureFailure::Changed("its files change although it is frozen".to_owned()))
 }
 
 /// The result of the scans.

@@ -114,7 +114,7 @@ pub fn prepared_in(service: &Path) -> Option<PathBuf> {
 
 /// Whether a file server is mounted over the state folder. The agent must not look into it then: a call there can wait for an
 /// fsync, which waits for the agent.
-pub(crate) fn is_served(service: &Path) -> bool {
+pub fn is_served(service: &Path) -> bool {
     started_in(service).is_some_and(|state| hedgerow_files::is_mounted(&state))
 }
 

@@ -24,7 +24,7 @@ use super::open::Doubt;
 use crate::error::{CaptureFailure, FreezeError, StorageError};
 use crate::in_place::InPlace;
 use crate::layout::{GUARD, home};
-use crate::scans::{Freezer, Scans};
+use crate::scans::{Freezer, Scans, scratch_segment};
 use crate::state::{State, ckpt, to_checkpoint_id};
 
 /// Less than this in limbo and the packs is not worth a capture.
@@ -125,10 +125,16 @@ impl InPlace<'_> {
         })
     }
 
-    /// Keeps the live folder of a service that does not run. The node gets no such state.
+    /// Keeps the live folder of a service that does not run, or is frozen. The node gets no such state.
     pub(crate) fn keep_at_rest(&mut self, id: CheckpointId) -> Result<(), CaptureFailure> {
         self.before_keep()?;
-        let kept = self.track_at_rest().and_then(|_| Ok(self.settle_at_rest(Some(ckpt(id)))?));
+        let kept = match self.site.log_folder().control().map_err(CaptureFailure::FileServer)? {
+            Some(server) => {
+                let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
+                self.follow_log(server, end, Some(ckpt(id)), None, (&[], &mut |_, _| {})).map(drop)
+            }
+            None => self.track_at_rest().and_then(|_| Ok(self.settle_at_rest(Some(ckpt(id)))?)),
+        };
         kept.map_err(|failure| self.on_capture_failure(failure))
     }
 
@@ -221,8 +227,11 @@ impl InPlace<'_> {
             }
             Ok::<_, CaptureFailure>(())
         };
-        let cut =
-            Scans { server, log, scanned: &mut scanned, read: &mut read }.run(keep, end, freezer);
+        // No board gets a log that follows a state which the node does not know.
+        let segment =
+            keep.map(|id| if to_checkpoint_id(id).is_given() { scratch_segment(id) } else { id });
+        let cut = Scans { server, log, scanned: &mut scanned, read: &mut read }
+            .run(segment, end, freezer);
 
         let stored = cut.store(|| Ok(self.settle(scanned, keep)?));
         if matches!(stored, Err(CaptureFailure::FileServer(_))) {

@@ -1,6 +1,6 @@
 //! Keeps the data of a version before another version starts on it (rule `updates-can-be-undone`).
 //!
-//! Every update ends in a start with another specification, whichever command has ordered it. So [`begin`] is the only
+//! Every update ends in a start with another specification, whichever command has ordered it. So this module is the only
 //! place that makes such an *undo state*. The state is in the store of its instance, and shares its chunks with the others.
 //! For data [in place](crate::in_place), it is one more kept root, and nothing is copied.
 //!
@@ -28,6 +28,7 @@ use crate::error::{CaptureFailure, FolderError, NotUndoable, StorageError};
 use crate::folder::{self, EpochMarker};
 use crate::kept::undo_list::{UndoState, days_of};
 use crate::layout::STATES;
+use crate::scans::{flush_all, scratch_segment};
 use crate::state::{State, ckpt};
 use crate::storage::capture::capture_at_rest;
 use crate::trial;
@@ -159,12 +160,54 @@ pub fn begin(
         worker.storage.expire_undo_states(0, 0, None)?;
     }
 
+    record_start(worker, (epoch, began_after), next)?;
+    Ok(begun)
+}
+
+/// As [`begin`], for a version that takes over frozen processes of its predecessor, with their folder and their file server.
+pub fn begin_in_running(
+    worker: &mut StoreWorker,
+    epoch: Epoch,
+    next: NextVersion,
+) -> Result<(), CaptureFailure> {
+    let (log, failed) = (worker.site.log_folder(), CaptureFailure::FileServer);
+    log.control().map_err(failed)?.as_ref().map(flush_all).transpose()?;
+    worker.site.finish_recording();
+
+    let is_kept = |&(digest, written_in): &(Digest16, Epoch)| {
+        digest != next.digest && written_in == epoch && next.days > 0
+    };
+    if let Some(writer) = worker.storage.catalog.writer().filter(is_kept)
+        && let Err(why) = keep(worker, writer, next)
+    {
+        if next.needs_undo_state(worker) {
+            return Err(why);
+        }
+        record_fault(worker, &why);
+    }
+    record_start(worker, (epoch, None), next)?;
+
+    // As with a new file server, the log follows no state until the next capture. So neither the standby nor the history
+    // gets the writes of a trial. The guard learns of a trial at this cut, too.
+    if let Some(server) = log.control().map_err(failed)? {
+        server.hold().map_err(failed)?;
+        server.cut(scratch_segment(ckpt(random_id()))).map_err(failed)?;
+        server.release().map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Records that the data is about to belong to `next`.
+fn record_start(
+    worker: &mut StoreWorker,
+    (epoch, began_after): (Epoch, Option<CheckpointId>),
+    next: NextVersion,
+) -> Result<(), FolderError> {
     // A rollback must start on a full disk. Then `adopt` tries again.
     let _ = worker.record_run((next.digest, next.commits), began_after);
     worker.storage.record_writer(Some((next.digest, epoch)));
-    trial::before_start(service, epoch, next.stored.is_some())?;
-    trial::tell_guard(&worker.site, next.stored.is_some())?;
-    Ok(begun)
+    trial::before_start(&worker.site.service, epoch, next.stored.is_some())?;
+    trial::tell_guard(&worker.site, next.stored.is_some())
 }
 
 /// Records the version of an instance that an earlier release has started here, or whose records did not fit.

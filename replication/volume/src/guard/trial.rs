@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::found;
 
-/// Call this before the file server of the new version starts. Without the folder of a guard, it does nothing.
+/// Call this before the file server of the new version starts, or before its first cut. Without the folder of a guard, it does nothing.
 pub fn begin(guard: &Path) -> io::Result<()> {
     end(guard)?;
     found(File::create(guard.join(MARK))).map(drop)

@@ -129,6 +129,11 @@ impl Guard {
         if has_cooled || self.open.as_ref().is_none_or(|open| open.records.saved_to() > 0) {
             self.begin();
         }
+
+        // A version that keeps the file server of its predecessor begins with a cut.
+        if self.trial.is_none() && trial::is_open(&self.folder) {
+            self.trial = Some(Trial::new(free_bytes(&self.folder)));
+        }
     }
 
     /// Notes a new file, which has no old bytes.
