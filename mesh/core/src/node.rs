@@ -23,6 +23,7 @@ mod lineage;
 mod log;
 mod moves;
 mod neighbours;
+mod next_version;
 mod paths;
 mod power;
 mod reboot;

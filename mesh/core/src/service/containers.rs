@@ -36,6 +36,9 @@ pub const VOLUMES: &str = "volumes";
 pub const EDITS: &str = "/edits";
 /// A container with this label is prepared, but not started. It is the only label that is not encrypted.
 pub const STOPPED: &str = "hedgerow.stopped";
+/// A container with this label restarts with the containers that its value lists, with commas between them.
+#[doc(hidden)]
+pub const RESTARTS_WITH: &str = "hedgerow.restarts_with";
 /// Roughly the longest time until a container in a crash loop ends its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,

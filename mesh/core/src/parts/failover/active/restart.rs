@@ -1,10 +1,19 @@
-//! A restart that an operator asks of the active. The row of the placement table stays as it is, so it needs no master.
+//! Restarts on the active's own board.
+//!
+//! An operator can ask the active for one. The row of the placement table stays as it is, so that needs no master.
+//!
+//! For a new order, the runtime may freeze the processes that it can use again, and report an end. To the node they are
+//! dead: they write nothing, and only the next `Start` lets them continue. See `docs/design/partial-restarts.md`.
 
 use super::Run;
+use super::trial::Trial;
+use crate::base::id::Epoch;
+use crate::base::machine::Time;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
 use crate::service::order::Instance;
+use crate::state::specs::SpecHash;
 
 impl Failover {
     /// Asks an instance to end, and starts it again. That is no failure, so it never moves the instance.
@@ -37,6 +46,23 @@ impl Failover {
             Run::Stopping => {}
         }
         Ok(())
+    }
+
+    /// If an instance is being stopped only to start again here by another order: that order, and whether a trial may be due.
+    pub(crate) fn next_order(&self, instance: &Instance) -> Option<(SpecHash, bool)> {
+        self.lease_until_next_start(instance)?;
+        let it = self.assignments.get(instance)?;
+        let is_replaced = ![SpecHash::default(), it.row.spec].contains(&it.workload.started_by);
+        let is_tried = matches!(it.trial, Trial::Due(_));
+        let is_next = it.run == Run::Stopping && is_replaced && !it.trial.is_pending();
+        is_next.then_some((it.row.spec, is_tried))
+    }
+
+    /// The epoch and the end of the lease, as long as the instance is to start again here under the epoch of its last run.
+    pub(crate) fn lease_until_next_start(&self, instance: &Instance) -> Option<(Epoch, Time)> {
+        let it = self.assignments.get(instance).filter(|_| !self.is_closed)?;
+        let stays = it.workload.epoch == it.row.epoch && it.should_run() && !it.is_moving();
+        stays.then(|| (it.row.epoch, it.lease.until()))
     }
 }
 
