@@ -12,6 +12,7 @@ use super::plan::Plan;
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The group that holds the groups of the containers.
+#[derive(Clone)]
 #[cfg_attr(test, derive(Default))]
 pub(super) struct Parent {
     /// As runc names groups: without the mount point.

@@ -82,8 +82,9 @@ impl Runs {
 /// All containers of a service.
 pub(super) struct Group {
     pub(super) service: PathBuf,
-    pub(super) plan: Plan,
-    pub(super) signs: Signs,
+    /// A [partial restart](crate::partial_restart) replaces the plan and the signs. The names of the containers stay.
+    plan: watch::Sender<Arc<Plan>>,
+    signs: watch::Sender<Arc<Signs>>,
     pub(super) states: watch::Sender<States>,
     /// The containers that keep failing or have failed permanently, each with a message for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
@@ -95,8 +96,12 @@ pub(super) struct Group {
     /// Whether CRIU is saving the memory of the containers.
     pub(super) is_dumping: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
-    /// The containers whose volumes were new at the start.
-    with_new_data: BTreeSet<String>,
+    /// The containers that a partial restart stops.
+    replaced: watch::Sender<BTreeSet<String>>,
+    /// The containers for which a [`Container`] exists.
+    supervised: watch::Sender<BTreeSet<String>>,
+    /// The containers whose volumes were new at their start.
+    with_new_data: watch::Sender<BTreeSet<String>>,
 }
 
 impl Group {
@@ -118,8 +123,12 @@ impl Group {
             watch::Sender::new(ordered.map(|it| (it.container.name.clone(), is_stopped)).collect());
         Self {
             service: service.to_owned(),
-            signs: Signs::new(service, &plan.containers),
-            plan,
+            signs: watch::Sender::new(Arc::new(Signs::new(
+                service,
+                &plan.containers,
+                BTreeSet::new(),
+            ))),
+            plan: watch::Sender::new(Arc::new(plan)),
             states,
             failing,
             broken,
@@ -127,14 +136,56 @@ impl Group {
             starts,
             is_dumping,
             stopping,
-            with_new_data,
+            replaced: watch::Sender::default(),
+            supervised: watch::Sender::default(),
+            with_new_data: watch::Sender::new(with_new_data),
         }
+    }
+
+    pub(super) fn plan(&self) -> Arc<Plan> {
+        self.plan.borrow().clone()
+    }
+
+    pub(super) fn signs(&self) -> Arc<Signs> {
+        self.signs.borrow().clone()
+    }
+
+    /// Stops these containers for a partial restart, and returns when they have ended.
+    pub(super) async fn stop_some(&self, names: &BTreeSet<String>) {
+        self.replaced.send_modify(|replaced| replaced.extend(names.iter().cloned()));
+        let _ = self.supervised.subscribe().wait_for(|all| all.is_disjoint(names)).await;
+    }
+
+    /// Continues with the plan of a partial restart. Returns new containers in the place of those that it has stopped.
+    /// The caller must [supervise](Container::supervise) them.
+    pub(super) fn continue_with(
+        self: &Arc<Self>,
+        plan: Plan,
+        with_new_data: BTreeSet<String>,
+    ) -> Vec<Container> {
+        let replaced = self.replaced.send_replace(BTreeSet::new());
+        let kept =
+            self.states.borrow().keys().filter(|it| !replaced.contains(*it)).cloned().collect();
+        self.signs.send_replace(Arc::new(Signs::new(&self.service, &plan.containers, kept)));
+        self.plan.send_replace(Arc::new(plan));
+        self.with_new_data
+            .send_modify(|all| *all = &(&*all - &replaced) | &(&with_new_data & &replaced));
+        self.broken.send_modify(|broken| broken.retain(|it| !replaced.contains(it)));
+
+        let (plan, mut all) = (self.plan(), Vec::new());
+        for planned in plan.containers.iter().filter(|it| replaced.contains(&it.container.name)) {
+            let runs =
+                Runs { is_stopped: stopped::is_ordered(&planned.container), ..Runs::default() };
+            self.runs.send_modify(|all| all.extend([(planned.container.name.clone(), runs)]));
+            all.push(Container::renewed(self.clone(), planned.clone()));
+        }
+        all
     }
 
     /// Whether this container may be setting up new data now.
     fn sets_up(&self, name: &str) -> bool {
         let Runs { count, last, .. } = self.runs_of(name);
-        self.with_new_data.contains(name)
+        self.with_new_data.borrow().contains(name)
             && self.states.borrow()[name].runs()
             && count == 1
             && last.is_some_and(|it| it.elapsed() < SETUP_TIME)
@@ -142,9 +193,9 @@ impl Group {
 
     /// Whether no failure may stop the containers now. A trial or a drill discards its data, and a job must end.
     fn must_continue(&self) -> bool {
-        !self.signs.is_judged()
-            && !self.plan.is_job
-            && self.with_new_data.iter().any(|name| self.sets_up(name))
+        !self.signs().is_judged()
+            && !self.plan().is_job
+            && self.with_new_data.borrow().iter().any(|name| self.sets_up(name))
     }
 
     /// The containers that run.
@@ -155,13 +206,14 @@ impl Group {
 
     /// The input and the output that this container gets.
     pub(super) fn streams(&self, runc: &Runc) -> Streams {
-        let planned = self.plan.containers.iter().find(|it| it.container.name == runc.name);
+        let plan = self.plan();
+        let planned = plan.containers.iter().find(|it| it.container.name == runc.name);
         let options = planned.map(|it| it.container.options()).unwrap_or_default();
         Streams { labelled: self.has_several(), stdin_blocks: options.tty || options.stdin_open }
     }
 
     pub(super) fn has_several(&self) -> bool {
-        self.plan.containers.len() > 1
+        self.plan().containers.len() > 1
     }
 
     /// The joined messages about all failing containers.
@@ -177,15 +229,16 @@ impl Group {
     }
 
     /// The containers that start after this one.
-    fn dependents(&self, name: &str) -> impl Iterator<Item = &str> {
-        let all = self.plan.containers.iter().map(|planned| &planned.container);
-        all.filter(move |it| it.after.iter().any(|first| first.container == name))
-            .map(|it| &*it.name)
+    fn dependents(&self, name: &str) -> Vec<String> {
+        let plan = self.plan();
+        let all = plan.containers.iter().map(|planned| &planned.container);
+        let waiting = all.filter(|it| it.after.iter().any(|first| first.container == name));
+        waiting.map(|it| it.name.clone()).collect()
     }
 
     /// Whether the run of a job ends with this container. The containers that others depend on are sidecars.
     fn is_task(&self, name: &str) -> bool {
-        self.plan.is_job && self.dependents(name).next().is_none()
+        self.plan().is_job && self.dependents(name).is_empty()
     }
 
     /// Whether a container runs that does not keep failing.
@@ -206,11 +259,13 @@ impl Group {
     /// Requests a restart of a container, which does not count as a failure. Returns the number of its restarts so far.
     pub(super) fn restart(&self, name: &str) -> io::Result<u32> {
         let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
-        let mut all = self.plan.containers.iter().map(|it| &it.container);
+        let plan = self.plan();
+        let mut all = plan.containers.iter().map(|it| &it.container);
         let is_left_stopped = all.any(|it| it.name == name && stopped::is_ordered(it));
         let refusal = match state {
             None => "there is no such container",
             Some(_) if *self.stopping.borrow() => "its service is being stopped",
+            Some(_) if self.ends(name) => "it is being replaced by a new version",
             Some(_) if is_left_stopped => {
                 "its deployment leaves it stopped: start the whole service"
             }
@@ -241,16 +296,12 @@ impl Group {
         let is_due = |planned: &&Planned| {
             let name = &planned.container.name;
             let Runs { wants_restart, is_stopped, .. } = self.runs_of(name);
-            wants_restart && !is_stopped && matches!(self.states.borrow()[name], State::Ended(_))
+            let has_ended = matches!(self.states.borrow()[name], State::Ended(_));
+            wants_restart && !is_stopped && has_ended && !self.replaced.borrow().contains(name)
         };
-        let due = self.plan.containers.iter().filter(is_due);
-        let all: Vec<_> =
-            due.map(|planned| Container::new(self.clone(), planned.clone())).collect();
-        for container in &all {
-            container.report_failing(None);
-            container.set(State::Waits);
-        }
-        all
+        let plan = self.plan();
+        let due = plan.containers.iter().filter(is_due);
+        due.map(|planned| Container::renewed(self.clone(), planned.clone())).collect()
     }
 
     /// Returns when an operator wants to restart or stop this container.
@@ -262,8 +313,20 @@ impl Group {
         let _ = self.runs.subscribe().wait_for(|all| all.get(name).is_some_and(is_wanted)).await;
     }
 
-    async fn stopped(&self) {
-        let _ = self.stopping.subscribe().wait_for(|stop| *stop).await;
+    /// Whether this container is to end, with its service or for a new version.
+    fn ends(&self, name: &str) -> bool {
+        *self.stopping.borrow() || self.replaced.borrow().contains(name)
+    }
+
+    /// Returns when this container [is to end](Self::ends).
+    async fn ending(&self, name: &str) {
+        let (mut stopping, mut replaced) = (self.stopping.subscribe(), self.replaced.subscribe());
+        while !self.ends(name) {
+            tokio::select! {
+                _ = stopping.changed() => {}
+                _ = replaced.changed() => {}
+            }
+        }
     }
 
     async fn wait_for(&self, name: &str, is_wanted: impl Fn(State) -> bool) -> State {
@@ -307,9 +370,24 @@ impl End {
     }
 }
 
+impl Drop for Container {
+    fn drop(&mut self) {
+        self.group.supervised.send_if_modified(|all| all.remove(&self.runc.name));
+    }
+}
+
 impl Container {
     pub(super) fn new(group: Arc<Group>, planned: Planned) -> Self {
+        group.supervised.send_if_modified(|all| all.insert(planned.container.name.clone()));
         Self { runc: Runc::new(&group.service, &planned.container.name), group, planned }
+    }
+
+    /// A container that has ended, and waits for another start.
+    fn renewed(group: Arc<Group>, planned: Planned) -> Self {
+        let container = Self::new(group, planned);
+        container.report_failing(None);
+        container.set(State::Waits);
+        container
     }
 
     /// Runs and restarts the container until it ends permanently. `restored` is the first process of a container that
@@ -327,7 +405,7 @@ impl Container {
             State::Waits => tokio::select! {
                 result = self.wait_for_others() => result?,
                 () = self.group.interrupted(&self.runc.name) => {}
-                () = self.group.stopped() => return Ok(()),
+                () = self.group.ending(&self.runc.name) => return Ok(()),
             },
         }
         self.repeat(restored).await
@@ -343,7 +421,7 @@ impl Container {
             self.set(State::Waits);
             let code = match &end {
                 End::Stopped => return Ok(()),
-                End::Restarted if *self.group.stopping.borrow() => return Ok(()),
+                End::Restarted if self.group.ends(&self.runc.name) => return Ok(()),
                 End::Restarted => continue,
                 _ if self.group.runs_of(&self.runc.name).is_stopped => continue,
                 End::Code(code) => *code,
@@ -369,8 +447,8 @@ impl Container {
             }
             was_unhealthy = is_unhealthy;
             let (name, reason) = (&self.runc.name, end.text());
-            self.group.signs.record_crash(name, reason.clone());
-            let next = if self.group.signs.is_judged() { "" } else { ", and is started again" };
+            self.group.signs().record_crash(name, reason.clone());
+            let next = if self.group.signs().is_judged() { "" } else { ", and is started again" };
             eprintln!("hedgerow: container {name} has ended ({reason}){next}");
             // A run that never passes its health check takes minutes, so one such run is enough.
             let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
@@ -384,7 +462,7 @@ impl Container {
             tokio::select! {
                 () = sleep(failures.backoff()) => {}
                 () = self.group.interrupted(name) => {}
-                () = self.group.stopped() => return Ok(()),
+                () = self.group.ending(&self.runc.name) => return Ok(()),
             }
         }
         Ok(())
@@ -401,7 +479,7 @@ impl Container {
             self.set(State::Ended(0));
             tokio::select! {
                 () = self.group.requested(name, |it| it.wants_restart) => self.set(State::Waits),
-                () = self.group.stopped() => return false,
+                () = self.group.ending(&self.runc.name) => return false,
             }
         }
         true
@@ -441,7 +519,7 @@ impl Container {
         }
         let name = &self.runc.name;
         let is_only = !self.group.has_several();
-        let is_needed = is_only || self.group.dependents(name).next().is_some();
+        let is_needed = is_only || !self.group.dependents(name).is_empty();
         let none_works = !self.group.is_any_working();
         let gives_up = failures.is_crash_looping() && (is_needed || none_works);
         let is_early = is_only && failures.is_first() && worked < EARLY_EXIT;
@@ -501,7 +579,7 @@ impl Container {
         let (name, reason) = (&self.runc.name, end.text());
         let text = format!("container {name} has failed ({reason}), and has `restart: \"no\"`");
         if is_crash(&self.group, name, code) {
-            self.group.signs.record_crash(name, reason);
+            self.group.signs().record_crash(name, reason);
         }
         self.report_failing((code != 0).then_some(text));
         self.set(State::Ended(code));
@@ -517,7 +595,7 @@ impl Container {
     }
 
     fn keeps_another_waiting(&self) -> bool {
-        self.group.dependents(&self.runc.name).any(|it| self.group.runs_of(it).count == 0)
+        self.group.dependents(&self.runc.name).iter().any(|it| self.group.runs_of(it).count == 0)
     }
 
     fn should_restart(&self, code: u8) -> bool {
@@ -545,7 +623,7 @@ impl Container {
                     self.runc.name, dependency.container
                 )));
             }
-            self.group.signs.wait_for_dependency(&dependency.container).await;
+            self.group.signs().wait_for_dependency(&dependency.container).await;
         }
         Ok(())
     }
@@ -558,7 +636,7 @@ impl Container {
     /// Returns when the container has ended.
     async fn watch(&self, mut process: Process) -> End {
         let end = tokio::select! {
-            ended = process.wait() => return match *self.group.stopping.borrow() {
+            ended = process.wait() => return match self.group.ends(&self.runc.name) {
                 true => End::Stopped,
                 false => End::Code(ended.map_or(1, code_of)),
             },
@@ -590,18 +668,21 @@ impl Container {
         end
     }
 
-    /// Returns when the service stops, and no container needs this one.
+    /// Returns when this container is to end, and those that end before it have done so.
     async fn wait_for_stop(&self) {
-        self.group.stopped().await;
+        self.group.ending(&self.runc.name).await;
         for other in self.group.dependents(&self.runc.name) {
-            self.group.wait_for(other, |state| !state.runs()).await;
+            if self.group.ends(&other) {
+                self.group.wait_for(&other, |state| !state.runs()).await;
+            }
         }
     }
 
     /// Runs health checks until the container is unhealthy. Returns the last error, and the time from the start to the
     /// last pass.
     async fn check(&self) -> (HealthError, Duration) {
-        let all = self.group.plan.containers.iter().map(|planned| &planned.container);
+        let plan = self.group.plan();
+        let all = plan.containers.iter().map(|planned| &planned.container);
         let is_awaited = is_awaited(all, &self.planned.container);
         let Some(health) = self.planned.health() else {
             if is_awaited {
@@ -649,7 +730,7 @@ impl Container {
     fn report_late(&self, why: &HealthError) {
         let name = &self.runc.name;
         let mut text = format!("container {name} has not passed its health check yet: {why}");
-        for Planned { container: other, .. } in &self.group.plan.containers {
+        for Planned { container: other, .. } in &self.group.plan().containers {
             if is_awaited([other], &self.planned.container) {
                 text.push_str(&format!(". Container {} waits for it", other.name));
             }

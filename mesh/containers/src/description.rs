@@ -72,7 +72,7 @@ impl Description {
         let (container, state) =
             (&planned.container, group.states.borrow()[&planned.container.name]);
         let options = container.options();
-        let mut bytes_left = IMAGE_LABELS_BYTES_MAX / group.plan.containers.len();
+        let mut bytes_left = IMAGE_LABELS_BYTES_MAX / group.plan().containers.len();
         let mut fits = |(key, value): &(String, String)| {
             bytes_left.checked_sub(key.len() + value.len()).map(|rest| bytes_left = rest).is_some()
         };
@@ -149,7 +149,7 @@ pub(super) fn is_wanted(plan: &Plan) -> bool {
 
 /// The descriptions of the containers in these networks.
 pub(super) fn of(group: &Group, networks: &[String]) -> io::Result<Descriptions> {
-    let (plan, mut all) = (&group.plan, Descriptions::new());
+    let (plan, mut all) = (&group.plan(), Descriptions::new());
     for planned in &plan.containers {
         let own = owner(plan, &planned.container).networks(plan.service_name());
         if own.keys().any(|it| networks.contains(it)) {
@@ -184,7 +184,7 @@ pub(super) fn views(group: &Group) -> Vec<ContainerView> {
         it.uptime_ms = uptime.and_then(|ms| ms.try_into().ok());
         it
     };
-    group.plan.containers.iter().map(view).collect()
+    group.plan().containers.iter().map(view).collect()
 }
 
 #[cfg(test)]

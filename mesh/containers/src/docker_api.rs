@@ -65,7 +65,8 @@ impl Sockets {
     /// Serves the API for as long as the supervisor runs.
     pub(super) fn serve(self, agent_link: &Arc<AgentLink>) {
         for (container, listener) in self.0 {
-            let mut all = agent_link.group.plan.containers.iter();
+            let plan = agent_link.group.plan();
+            let mut all = plan.containers.iter();
             let planned = all.find(|it| it.container.name == container);
             let hostname = planned.map(|it| it.hostname().to_owned()).unwrap_or_default();
             let views = view::follow(agent_link.clone(), container.clone());

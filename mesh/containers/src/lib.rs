@@ -33,6 +33,8 @@ mod network;
 pub mod one_off;
 mod output;
 mod pages;
+#[doc(hidden)]
+pub mod partial_restart;
 pub mod plan;
 mod ports;
 #[doc(hidden)]

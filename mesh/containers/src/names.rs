@@ -77,7 +77,7 @@ pub(super) fn resolvers(plan: &Plan, container: &Container) -> String {
 /// Keeps `/etc/resolv.conf` current in the containers that have the network of the board. After a boot, DHCP may answer
 /// later than they start. As with docker, a file that the container has changed stays.
 pub(super) async fn follow_board(group: Arc<Group>) {
-    let plan = &group.plan;
+    let plan = &group.plan();
     let all = plan.containers.iter().map(|it| &it.container);
     let mut files = Vec::new();
     for container in all.filter(|it| owner(plan, it).host_network) {

@@ -223,6 +223,23 @@ impl Router {
         Ok(socket)
     }
 
+    /// The containers that have a TCP connection or a UDP flow with a client or with another service.
+    pub(super) fn connected<'a>(
+        &self,
+        containers: impl Iterator<Item = &'a String>,
+    ) -> io::Result<BTreeSet<String>> {
+        let read = |protocol| fs::read_to_string(format!("/proc/thread-self/net/{protocol}"));
+        let table = self.namespace.enter(|| Ok(read("tcp")? + &read("udp")?))?;
+        let is_connected = |name: &&String| {
+            let host = self.layout.index_of(name).map(|number| &self.layout.hosts[number]);
+            host.into_iter().flat_map(|host| &host.addresses).any(|(_, ip)| {
+                let prefix = format!("{:08X}:", u32::from_ne_bytes(ip.octets()));
+                open_ends(&table).any(|(remote, _)| remote.starts_with(&prefix))
+            })
+        };
+        Ok(containers.filter(is_connected).cloned().collect())
+    }
+
     /// Whether a client or another service is connected to a container.
     pub(super) fn has_clients(&self) -> io::Result<bool> {
         let table = self.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
@@ -235,14 +252,18 @@ impl Router {
             format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()))
         };
         let ends: Vec<String> = ends.into_iter().map(text).collect();
-        Ok(table.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            // A socket with inode 0 belongs to no process.
-            [_, _, remote, state, _, _, _, _, _, inode, ..] => {
-                OPEN.contains(&state) && inode != "0" && ends.iter().any(|end| end == remote)
-            }
-            _ => false,
-        }))
+        let mut open = open_ends(&table).filter(|(_, state)| OPEN.contains(state));
+        Ok(open.any(|(remote, _)| ends.iter().any(|end| end == remote)))
     }
+}
+
+/// The remote address and the state of each socket that a process has open, from a table such as `/proc/net/tcp`.
+fn open_ends(table: &str) -> impl Iterator<Item = (&str, &str)> {
+    table.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        // A socket with inode 0 belongs to no process.
+        [_, _, remote, state, _, _, _, _, _, inode, ..] if inode != "0" => Some((remote, state)),
+        _ => None,
+    })
 }
 
 /// A non-blocking socket that can bind to a non-local address.

@@ -9,12 +9,14 @@ use hedgerow_core::service::containers::{Container, ContainerHealth, Mount, Prop
 /// The folder of the supervisor in the folder of the service. It is empty at each start.
 pub use hedgerow_shim::view::CONTAINERS as FOLDER;
 use hedgerow_shim::view::SHARED_LIST;
+use hedgerow_sys::beneath::Folder;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::CONFIG;
 use super::mounts::{board, targets};
 use super::reports::Reports;
 use super::runc::Runc;
+use super::signs::Request;
 
 const FILE: &str = "plan.json";
 
@@ -109,6 +111,16 @@ impl Plan {
             fs::write(folder.join(SHARED_LIST), serde_json::to_vec(&shared)?)?;
         }
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
+    }
+
+    /// Replaces the plan of a running supervisor, for a [partial restart](crate::partial_restart).
+    #[doc(hidden)]
+    pub fn replace(&self, service: &Path) -> io::Result<()> {
+        let reports = Reports::of(service);
+        reports.forget_parts()?;
+        reports.report_starting(true);
+        Request::withdraw(service);
+        Folder::open(service.join(FOLDER))?.replace(FILE, &serde_json::to_vec(self)?, 0o600)
     }
 
     /// The name of the service: `web` for `web.2`.

@@ -1,6 +1,7 @@
 //! Forwards the service's own ports on this board to the containers. `resolve` returns these ports, and boards of
 //! release 0.3.0 forward to them.
 
+use std::io;
 use std::sync::Arc;
 
 use hedgerow_core::base::id::PublicKey;
@@ -29,7 +30,7 @@ impl Ports {
     /// If the service has other instances, a port is open only while its container runs. A refused client goes to
     /// another instance, but an accepted client cannot.
     pub(super) fn open(agent_link: &Arc<AgentLink>) -> Self {
-        let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
+        let (plan, layout) = (&agent_link.group.plan(), &agent_link.router.layout);
         let mut views = Vec::new();
         for container in
             plan.containers.iter().map(|it| &it.container).filter(|it| !it.host_network)
@@ -69,7 +70,11 @@ impl Ports {
         let agent_link = agent_link.clone();
         let publisher = publish::start_for_containers(
             receiver,
-            Arc::new(move |call, protocol| agent_link.open(call, protocol)),
+            // A partial restart keeps the numbers of these ports, so clients may know them during a trial.
+            Arc::new(move |call, protocol| match agent_link.group.signs().is_judged() {
+                true => Err(io::ErrorKind::ConnectionRefused.into()),
+                false => agent_link.open(call, protocol),
+            }),
         );
         Self { _publisher: publisher, sender, views, has_siblings: plan.has_siblings }
     }

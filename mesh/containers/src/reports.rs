@@ -104,6 +104,14 @@ impl Reports {
         written.and_then(|()| fs::rename(next, &path)).inspect_err(|_| drop(fs::remove_file(&path)))
     }
 
+    /// The signs of an earlier version must not let the next one pass its trial.
+    pub(super) fn forget_parts(&self) -> std::io::Result<()> {
+        match fs::remove_file(self.0.join(PARTS)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     pub(super) fn report_works(&self, works: bool) {
         let path = self.0.join(WORKS);
         let _ = if works { fs::write(path, "") } else { fs::remove_file(path) };

@@ -1,5 +1,6 @@
 //! Makes the files of each container, and describes it for runc.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
@@ -23,9 +24,10 @@ pub(super) struct Setup<'a> {
 }
 
 impl Setup<'_> {
-    /// Prepares all containers.
-    pub(super) fn all(&self) -> Result<(), InContainer<SetupError>> {
-        self.plan.containers.iter().try_for_each(|planned| {
+    /// Prepares all containers but the `kept` ones, which run.
+    pub(super) fn all_but(&self, kept: &BTreeSet<String>) -> Result<(), InContainer<SetupError>> {
+        let mut due = self.plan.containers.iter().filter(|it| !kept.contains(&it.container.name));
+        due.try_for_each(|planned| {
             let name = planned.container.name.clone();
             self.prepare_one(planned).map_err(|source| InContainer { name, source })
         })

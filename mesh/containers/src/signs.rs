@@ -47,6 +47,18 @@ impl Request {
         let _ = fs::remove_file(Self::path(service));
     }
 
+    /// Ends the observation for a trial whose agent is gone. The trial has passed, or the service is about to be killed.
+    #[doc(hidden)]
+    pub fn withdraw_if_judged(service: &Path) {
+        if Self::load(service).is_some_and(|it| it.is_judged) {
+            Self::withdraw(service);
+        }
+    }
+
+    fn load(service: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(Self::path(service)).ok()?).ok()
+    }
+
     fn path(service: &Path) -> PathBuf {
         service.join(FOLDER).join("observe.json")
     }
@@ -59,12 +71,13 @@ pub(super) struct Signs {
     parts: watch::Sender<BTreeMap<String, Part>>,
     /// The containers that have passed the check of their image in their present run.
     checked: watch::Sender<BTreeSet<String>>,
+    /// The containers that a partial restart has left running. They have shown before that they work.
+    kept: BTreeSet<String>,
 }
 
 impl Signs {
-    pub(super) fn new(service: &Path, containers: &[Planned]) -> Self {
-        let text = fs::read(Request::path(service)).unwrap_or_default();
-        let request: Option<Request> = serde_json::from_slice(&text).ok();
+    pub(super) fn new(service: &Path, containers: &[Planned], kept: BTreeSet<String>) -> Self {
+        let request = Request::load(service);
         let part = |Planned { container, .. }: &Planned| {
             let of_image = request.as_ref()?.image_checks.get(&container.name);
             let times = container.options().image_health;
@@ -76,7 +89,12 @@ impl Signs {
             Some((container.name.clone(), part))
         };
         let parts = watch::Sender::new(containers.iter().filter_map(part).collect());
-        Self { request: request.unwrap_or_default(), parts, checked: watch::Sender::default() }
+        Self {
+            request: request.unwrap_or_default(),
+            parts,
+            checked: watch::Sender::default(),
+            kept,
+        }
     }
 
     /// Whether a trial or a drill is still undecided. A crash then ends the whole service.
@@ -124,31 +142,32 @@ impl Signs {
 
 /// Reports the signs until the request is withdrawn.
 pub(super) async fn observe(group: Arc<Group>) {
-    let checks = group.plan.containers.iter().map(|it| run_image_check(&group, it));
+    let plan = group.plan();
+    let checks = plan.containers.iter().map(|it| run_image_check(&group, it));
     tokio::join!(report(&group), join_all(checks));
 }
 
 async fn report(group: &Group) {
-    let mut reported = Vec::new();
+    let (plan, signs, mut reported) = (group.plan(), group.signs(), Vec::new());
     while Request::path(&group.service).exists() {
-        group.signs.parts.send_modify(|parts| {
-            for (position, planned) in group.plan.containers.iter().enumerate() {
+        signs.parts.send_modify(|parts| {
+            for (position, planned) in plan.containers.iter().enumerate() {
                 if let Some(part) = parts.get_mut(&planned.container.name) {
                     part.sign = sign(group, planned, position == 0);
                 }
             }
         });
-        let parts: Vec<Part> = group.signs.parts.borrow().values().cloned().collect();
+        let parts: Vec<Part> = signs.parts.borrow().values().cloned().collect();
         if parts != reported && Reports::of(&group.service).report_parts(&parts).is_ok() {
             reported = parts;
         }
         sleep(POLL_INTERVAL).await;
     }
-    group.signs.parts.send_modify(BTreeMap::clear);
+    signs.parts.send_modify(BTreeMap::clear);
 }
 
 async fn run_image_check(group: &Group, planned: &Planned) {
-    let (signs, name) = (&group.signs, &planned.container.name);
+    let (signs, name) = (group.signs(), &planned.container.name);
     let Some(check) = signs.image_check(planned) else { return };
     let (runc, limit) = (Runc::new(&group.service, name), Duration::from_millis(check.timeout_ms));
     while !signs.parts.borrow().is_empty() {
@@ -162,12 +181,13 @@ async fn run_image_check(group: &Group, planned: &Planned) {
 }
 
 fn sign(group: &Group, planned: &Planned, is_first: bool) -> Sign {
-    let (signs, name) = (&group.signs, &planned.container.name);
+    let (signs, name) = (group.signs(), &planned.container.name);
     let state = group.states.borrow()[name];
     match state {
         State::Ended(0) => Sign::Up,
         State::Waits | State::Ended(_) => Sign::Waits,
         _ if is_one_shot(group, name) => Sign::Task,
+        State::Healthy if signs.kept.contains(name) => Sign::Up,
         State::Runs => Sign::Unchecked("its `healthcheck`".to_owned()),
         _ if planned.health().is_some() || signs.checked.borrow().contains(name) => Sign::Up,
         _ if is_first && signs.request.is_first_checked => Sign::Up,
@@ -208,11 +228,12 @@ fn published_ports(Planned { container, .. }: &Planned) -> Vec<u16> {
 pub(super) fn is_crash(group: &Group, name: &str, code: u8) -> bool {
     let serves = |it: &Planned| it.container.name == name && !published_ports(it).is_empty();
     // The container that waits for a one-shot container ends the service, and names both.
-    (code != 0 || group.plan.containers.iter().any(serves)) && !is_one_shot(group, name)
+    (code != 0 || group.plan().containers.iter().any(serves)) && !is_one_shot(group, name)
 }
 
 /// Whether another container waits for the end of this one.
 fn is_one_shot(group: &Group, name: &str) -> bool {
-    let mut all = group.plan.containers.iter().flat_map(|it| &it.container.after);
+    let plan = group.plan();
+    let mut all = plan.containers.iter().flat_map(|it| &it.container.after);
     all.any(|it| it.container == name && it.until == Until::Done)
 }

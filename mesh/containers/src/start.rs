@@ -22,11 +22,12 @@ pub(super) async fn start(
     bundle::check_ulimits(&planned.container)?;
     let root = root::path(&runc.bundle);
     let streams = group.streams(runc);
-    let prepare = || mounts::prepare(&group.service, &group.plan, planned, &root);
+    let plan = group.plan();
+    let prepare = || mounts::prepare(&group.service, &plan, planned, &root);
     let is_other_writer = |other: &&Planned| {
         other.container.name != runc.name && can_change(&other.container, planned)
     };
-    let others: Vec<_> = group.plan.containers.iter().filter(is_other_writer).collect();
+    let others: Vec<_> = plan.containers.iter().filter(is_other_writer).collect();
     {
         let _no_checkpoint = group.starts.read().await;
         root::add_runtime_files(&root, planned)?;

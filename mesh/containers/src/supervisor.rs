@@ -1,5 +1,6 @@
 //! The first process of a service with containers. It prepares them, runs them, and ends when the service has ended.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -23,7 +24,7 @@ use super::reports::{Failure, Reports};
 use super::setup::Setup;
 use super::supervisor_socket::AgentLink;
 use super::volumes::Volumes;
-use super::{docker_api, messaging, mounts, names, signs, texts};
+use super::{docker_api, messaging, mounts, names, partial_restart, signs, texts};
 
 /// Startup is complete when no container has started or exited for this time.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -71,9 +72,15 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
         .map_err(|error| cannot("listen for the Docker API", error))?;
     let messaging = messaging::Sockets::bind(service, &plan)
         .map_err(|error| cannot("listen for messaging", error))?;
-    let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
+    let setup = Setup {
+        service,
+        plan: &plan,
+        router: &router,
+        cgroup: cgroup.clone(),
+        memory: memory.as_ref(),
+    };
     let with_new_data = Volumes::of(service).map(|it| it.new_ones(&plan)).unwrap_or_default();
-    setup.all().map_err(not_started)?;
+    setup.all_but(&BTreeSet::new()).map_err(not_started)?;
     let reports = Reports::of(service);
     reports.report_address(router.address);
 
@@ -93,25 +100,27 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     };
     agent_link.accept_clients();
     let mut running = JoinSet::new();
-    for planned in &group.plan.containers {
+    for planned in &group.plan().containers {
         let process = restored.remove(&planned.container.name);
         running.spawn_boxed(Container::new(group.clone(), planned.clone()).supervise(process));
     }
     if let Some(memory) = memory {
         spawn(memory.serve(group.clone()));
     }
-    spawn(signs::observe(group.clone()));
-    watch(&group, running, stop, &reports, &ports).await
+    watch((&agent_link, &cgroup), running, stop, &reports, &ports).await
 }
 
 /// Reports the state of the containers to the agent and to the ports, until all have ended.
 async fn watch(
-    group: &Arc<Group>,
+    (agent_link, cgroup): (&AgentLink, &Parent),
     mut running: JoinSet<Result<(), Failure>>,
     mut stop: Signal,
     reports: &Reports,
     ports: &Ports,
 ) -> Result<(), Failure> {
+    let group = &agent_link.group;
+    let mut observer = spawn(signs::observe(group.clone()));
+    let mut replacements = pin!(partial_restart::serve(agent_link, cgroup));
     let (mut states, mut failing) = (group.states.subscribe(), group.failing.subscribe());
     let mut start = pin!(timeout(START_MAX, wait_until_stable(group)));
     let (mut is_starting, mut result) = (true, Ok(()));
@@ -133,14 +142,32 @@ async fn watch(
                 }
                 Some(_) => {}
             },
+            replaced = &mut replacements => {
+                replacements.set(partial_restart::serve(agent_link, cgroup));
+                let containers = replaced.unwrap_or_else(|failure| {
+                    result = Err(failure);
+                    group.stop();
+                    Vec::new()
+                });
+                for container in containers {
+                    running.spawn_boxed(container.supervise(None));
+                }
+                std::mem::replace(&mut observer, spawn(signs::observe(group.clone()))).abort();
+                start.set(timeout(START_MAX, wait_until_stable(group)));
+                is_starting = true;
+            }
             _ = states.changed() => {}
             _ = runs.changed() => {}
             _ = failing.changed() => reports.report_failing(&group.failing_text()),
             _ = &mut start, if is_starting => {
                 is_starting = false;
+                if agent_link.partial_restart.has_begun() {
+                    // The reports may be about the next version already.
+                    continue;
+                }
                 reports.report_failing(&group.failing_text());
                 reports.report_starting(false);
-                group.signs.on_started(&group.service);
+                group.signs().on_started(&group.service);
             }
             _ = stop.recv() => group.stop(),
         }
@@ -149,7 +176,7 @@ async fn watch(
 
 /// Returns when no container has started or ended for a while. A rolling update waits for this.
 async fn wait_until_stable(group: &Group) {
-    group.signs.wait_for_all().await;
+    group.signs().wait_for_all().await;
     let mut states = group.states.subscribe();
     loop {
         let waits = states.borrow_and_update().values().any(|state| *state == State::Waits);
@@ -160,6 +187,6 @@ async fn wait_until_stable(group: &Group) {
     }
 }
 
-fn not_started(error: impl std::error::Error) -> Failure {
+pub(super) fn not_started(error: impl std::error::Error) -> Failure {
     Failure::NotStarted(error.to_string())
 }

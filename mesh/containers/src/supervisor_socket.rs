@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::container::Group;
 use super::network::{Interceptor, Peer, Router};
+use super::partial_restart::PartialRestart;
 use super::{description, stopped};
 
 /// How long a container's outgoing connection (a call) waits for an agent, which may be restarting.
@@ -36,6 +37,7 @@ pub(super) type Neighbours = watch::Receiver<Option<Vec<NeighbourView>>>;
 pub(super) struct AgentLink {
     pub(super) group: Arc<Group>,
     pub(super) router: Arc<Router>,
+    pub(super) partial_restart: PartialRestart,
     /// Whether the containers accept clients.
     is_open: AtomicBool,
     neighbours: watch::Sender<Option<Vec<NeighbourView>>>,
@@ -51,8 +53,9 @@ impl AgentLink {
         listener: UnixListener,
         interceptor: Interceptor,
     ) -> Arc<Self> {
-        let (is_open, neighbours, agent) = Default::default();
-        let agent_link = Arc::new(Self { group, router, is_open, neighbours, agent });
+        let (partial_restart, is_open, neighbours, agent) = Default::default();
+        let agent_link =
+            Arc::new(Self { group, router, partial_restart, is_open, neighbours, agent });
         spawn(agent_link.clone().accept(listener));
         spawn(agent_link.clone().queue_calls(interceptor));
         agent_link
@@ -60,6 +63,10 @@ impl AgentLink {
 
     pub(super) fn accept_clients(&self) {
         self.is_open.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn refuse_clients(&self) {
+        self.is_open.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn neighbours(&self) -> Neighbours {
@@ -101,7 +108,7 @@ impl AgentLink {
     async fn answer(&self, supervisor_socket: SupervisorSocket) -> io::Result<()> {
         let (Request { instance, wish: operation }, _) =
             timeout(ANSWER_MAX, supervisor_socket.receive()).await??;
-        if instance != self.group.plan.service {
+        if instance != self.group.plan().service {
             return Err(io::ErrorKind::NotFound.into());
         }
         match operation {
@@ -116,6 +123,9 @@ impl AgentLink {
             }
             Operation::HasClients => reply(&supervisor_socket, self.router.has_clients()).await,
             Operation::List => reply(&supervisor_socket, Ok(description::views(&self.group))).await,
+            Operation::Restart(argument) if PartialRestart::is_requested(&argument) => {
+                reply(&supervisor_socket, self.partial_restart.answer(&argument).await).await
+            }
             Operation::Restart(name) => {
                 let stop = |name| self.group.stop_one(name);
                 let restarts =
@@ -123,7 +133,7 @@ impl AgentLink {
                 reply(&supervisor_socket, restarts).await
             }
             Operation::Join => {
-                reply(&supervisor_socket, Ok(description::is_wanted(&self.group.plan))).await?;
+                reply(&supervisor_socket, Ok(description::is_wanted(&self.group.plan()))).await?;
                 let updates = watch::Sender::new(None);
                 let follow = self.follow(updates.subscribe());
                 tokio::try_join!(
@@ -206,8 +216,9 @@ impl AgentLink {
     /// Passes each call of a container to the agent.
     async fn queue_calls(self: Arc<Self>, interceptor: Interceptor) {
         let permits = Arc::new(Semaphore::new(WAITING_MAX));
+        let instance = self.group.plan().service.clone();
         loop {
-            for call in interceptor.next(&self.router, &self.group.plan.service).await {
+            for call in interceptor.next(&self.router, &instance).await {
                 let Ok(permit) = permits.clone().acquire_owned().await else { return };
                 let mut agent = self.agent.subscribe();
                 let enqueue = async move {

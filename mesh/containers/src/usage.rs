@@ -37,7 +37,7 @@ impl Usage {
         let config = bundle::read(&runc.bundle).ok()?;
         let path = config.linux().as_ref()?.cgroups_path().as_ref()?;
         let (board_cpu_ns, cores) = board_cpu()?;
-        let has_network = !owner(&group.plan, &planned.container).host_network;
+        let has_network = !owner(&group.plan(), &planned.container).host_network;
         let table = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
         Some(Self {
             run: format!("{}-{pid}", path.to_str()?.rsplit('-').next()?),

@@ -192,7 +192,17 @@ impl Instance {
         self.save_with(files, Extras::default())
     }
 
-    /// The same, with the extra settings for the shim.
+    /// Records another specification for a running instance, for an agent that adopts it later.
+    ///
+    /// # Errors
+    /// If `instance.json` cannot be read or written.
+    #[doc(hidden)]
+    pub fn change_spec(files: &Files, spec: String) -> Result<Self, InstanceError> {
+        let instance = Self { spec, ..Self::load(files)? };
+        instance.save_with(files, Extras::load(files)?).map(|()| instance)
+    }
+
+    /// As [`Self::save`], with the extra settings for the shim.
     pub(crate) fn save_with(&self, files: &Files, extras: Extras) -> Result<(), InstanceError> {
         self.check()?;
         let path = files.instance();

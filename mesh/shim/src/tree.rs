@@ -65,6 +65,13 @@ fn by_children(root: Pid) -> Option<Vec<Process>> {
     Some(found)
 }
 
+/// Whether the parent of this process has another living child.
+#[doc(hidden)]
+pub fn has_siblings() -> io::Result<bool> {
+    let (own, parent) = (rustix::process::getpid(), Pid::as_raw(rustix::process::getppid()));
+    Ok(snapshot()?.iter().any(|it| it.parent == parent && it.pid != own && !it.is_dead()))
+}
+
 /// [`below`] for each of the roots, with one scan for all.
 pub fn below_each(roots: &[Pid]) -> io::Result<Vec<Vec<Process>>> {
     let all = snapshot()?;

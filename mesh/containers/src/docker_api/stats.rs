@@ -53,8 +53,9 @@ impl Samples {
 
     async fn measure(&self) -> Option<Usage> {
         let (Entry { instance, container, .. }, group) = (&self.entry, &self.agent_link.group);
-        if *instance == group.plan.service {
-            let planned = group.plan.containers.iter().find(|it| it.container.name == *container);
+        let plan = group.plan();
+        if *instance == plan.service {
+            let planned = plan.containers.iter().find(|it| it.container.name == *container);
             return Usage::of(group, planned?);
         }
         let all = self.agent_link.usage_of(instance).await?;

@@ -123,7 +123,7 @@ fn current_view(
     neighbours: &[NeighbourView],
     before: &[Entry],
 ) -> View {
-    let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
+    let (plan, layout) = (&agent_link.group.plan(), &agent_link.router.layout);
     let host_of = |container: &str| layout.index_of(container).map(|it| &layout.hosts[it]);
     let nets: Vec<&Net> =
         host_of(viewer).into_iter().flat_map(|it| layout.endpoints(it)).map(|it| it.0).collect();

@@ -54,7 +54,8 @@ pub(crate) fn start(agent_link: &Arc<AgentLink>, sockets: Vec<NameSockets>) -> i
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let name = &agent_link.router.layout.hosts[number].member.name;
-        let own = agent_link.group.plan.containers.iter().find(|it| it.container.name == *name);
+        let plan = agent_link.group.plan();
+        let own = plan.containers.iter().find(|it| it.container.name == *name);
         let upstream = Upstream::new(own.map_or(&[], |it| &it.container.dns));
         let (permits, began) = (Arc::new(Semaphore::new(WAITING_MAX)), Instant::now());
         let networks = own.map(|it| it.container.options().networks).unwrap_or_default();
@@ -182,8 +183,8 @@ impl Server {
         let own = router.layout.hosts.iter();
         let own: Vec<_> =
             own.filter_map(|it| router.layout.address_in(it, &network_of(&it.member)?)).collect();
-        let mut on_board =
-            self.agent_link.group.plan.containers.iter().filter(|it| it.container.host_network);
+        let plan = self.agent_link.group.plan();
+        let mut on_board = plan.containers.iter().filter(|it| it.container.host_network);
         if !own.is_empty() {
             return own;
         } else if on_board
@@ -218,7 +219,7 @@ impl Server {
             router.layout.endpoints(self.host()).find(|(net, _)| net.subnet.contains(&ip))?;
         let name = match router.layout.host_at(ip) {
             Some(host) => {
-                format!("{}-{}-1", self.agent_link.group.plan.service_name(), host.member.name)
+                format!("{}-{}-1", self.agent_link.group.plan().service_name(), host.member.name)
             }
             None => {
                 let (peer, neighbours) = (router.peer_at(ip)?, self.agent_link.neighbours());
