@@ -29,6 +29,7 @@ mod locked_out;
 #[cfg(not(feature = "containers"))]
 mod no_containers;
 mod ownership;
+mod partial_restart;
 mod pauses;
 mod processes;
 mod shims;
@@ -281,8 +282,9 @@ impl Workloads {
                     let backend = self.backends.of_shim(&config);
                     let shim = handle.shim_pid();
                     workers.spawn((key.clone(), epoch), true, move |thread| {
+                        backend.end_trial(&config.folder);
                         let exit = backend.adopt(thread, &config, *handle);
-                        links::ended(&config.folder);
+                        thread.record_end(&config.folder);
                         Ok(exit)
                     });
                     // The first memory measurement must not count the instance as another program.
@@ -301,6 +303,8 @@ impl Workloads {
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
         self.drills.cancel();
+        // A parked run needs the lease of this start.
+        self.extend(&start.instance, start.until);
         let Start {
             instance,
             epoch,
@@ -336,6 +340,9 @@ impl Workloads {
             if !workers.wait_for_start_locks(thread) {
                 return Ok(Exit::Stopped);
             }
+            if thread.kept_for(version.digest, on_trial).is_none() {
+                thread.end_predecessor();
+            }
             let log = disks::before_start(stores, &mut job, missing)?;
             let (folder, guard) = (job.folder.clone(), log.guard());
             let run = Run {
@@ -356,7 +363,7 @@ impl Workloads {
                 }
                 None => backend.run(thread, &job, &run, state),
             };
-            links::ended(&folder);
+            thread.record_end(&folder);
             ended
         });
     }

@@ -180,6 +180,7 @@ pub fn read_files(
         let mut container = service::read(key, node, &paths, &mut warnings)?;
         let runs = |name: &str| services.iter().any(|(other, _)| other.name == name);
         container.after = service::after(node, all, &runs, &mut warnings)?;
+        service::restart_with_dependencies(node, &mut container)?;
         volumes.mount(&mut container, binds, &mut warnings)?;
         service::default_apparmor(&mut container);
         containers.push(container);

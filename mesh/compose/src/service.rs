@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use hedgerow_core::service::containers::{
-    After, Container, ContainerHealth, Device, Image, RestartContainer, Until,
+    After, Container, ContainerHealth, Device, Image, RESTARTS_WITH, RestartContainer, Until,
 };
 
 use crate::error::ComposeError;
@@ -132,6 +132,25 @@ pub(crate) fn after(
         }
     }
     Ok(all)
+}
+
+/// Reads `restart: true` in `depends_on`. It travels as a label, which boards of earlier releases accept.
+pub(crate) fn restart_with_dependencies(
+    service: &Node,
+    container: &mut Container,
+) -> Result<(), ComposeError> {
+    let mut names = Vec::new();
+    for After { container: name, .. } in &container.after {
+        let restart = service.get("depends_on").and_then(|all| all.get(name)?.get("restart"));
+        if restart.map(Node::flag).transpose()? == Some(true) {
+            names.push(name.as_str());
+        }
+    }
+    if !names.is_empty() {
+        let label = (RESTARTS_WITH.to_owned(), names.join(","));
+        container.change_options(|options| options.labels.extend([label]));
+    }
+    Ok(())
 }
 
 /// Warns of a driver that would send the logs to another computer.

@@ -396,10 +396,7 @@ impl Services {
             Effect::KeepAside { instance, epoch } => {
                 self.copies.keep_aside(&instance, self.workloads.folder(&instance), epoch);
             }
-            Effect::Stop { instance, kill: false } if node.finishes_clients(&instance) => {
-                self.workloads.stop_after_clients(&instance);
-            }
-            Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
+            Effect::Stop { instance, kill } => self.workloads.end(&instance, kill, node, swarm),
             Effect::Capture { instance, id, freeze, unless } => {
                 return self.capture(instance, (id, unless), freeze, node);
             }
@@ -488,6 +485,7 @@ impl Services {
     /// Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.workloads.workers().follow_trials(node);
+        self.workloads.workers().follow_parked(node);
         self.workloads.follow_drills(node);
         self.sweeper.watch(node);
         self.lineage.watch(node, &self.copies);

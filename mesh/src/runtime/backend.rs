@@ -3,7 +3,7 @@
 //!
 //! A new backend implements [`Backend`], and gets a line in [`Backends::of`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_network::swarm::Swarm;
 use hedgerow_shim::handle::Handle;
-use hedgerow_shim::instance;
+use hedgerow_shim::instance::{self, Files};
 use hedgerow_shim::judge::{Part, Sign};
 use hedgerow_shim::view::RUNS_CONTAINERS;
 
@@ -31,6 +31,9 @@ use super::state::State;
 use super::worker::Thread;
 use super::workers::Shared;
 use crate::runtime::hosts::Hosts;
+
+/// The names of the containers that keep their processes in a new version.
+pub(super) type Kept = BTreeSet<String>;
 
 /// Runs one kind of service. Each call has a dedicated thread, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
@@ -47,6 +50,20 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// The runtime prepares the state folder with [`State::prepare`], reports `Started`, and obeys the orders of `thread`.
     /// [`Shims`] does the last two for a service that is a process.
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun>;
+
+    /// Stops only the parts of a running service that its next version `job` must start again, and returns the others.
+    /// `files` are those of its shim, and `runs` tells whether it is still the same run. None: the whole service must stop.
+    ///
+    /// The caller then [parks](super::worker::parking) the service, and [`Backend::run`] continues with it.
+    fn stop_changed(
+        &self,
+        _: &Job,
+        _: &Files,
+        _is_tried: bool,
+        _runs: &dyn Fn() -> bool,
+    ) -> Option<Kept> {
+        None
+    }
 
     /// Does all that comes before the run of a job, and starts no program. So the state is in the folder, and a later run can
     /// hardly fail to start.
@@ -66,6 +83,9 @@ pub(super) trait Backend: Debug + Send + Sync {
 
     /// Called when nobody will ask for the [parts](Backend::parts) of the service in this folder again.
     fn end_observation(&self, _folder: &Path) {}
+
+    /// Called before [`Backend::adopt`] for a service of an earlier agent, whose trial nobody watches any more.
+    fn end_trial(&self, _folder: &Path) {}
 }
 
 /// All that the [judge](hedgerow_shim::judge) of a trial or a drill must know. `has_started`: the backend has reported

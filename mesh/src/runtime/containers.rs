@@ -7,6 +7,7 @@ mod fallback;
 pub(crate) mod firewall;
 pub(super) mod images;
 pub(super) mod layers;
+mod partial_restart;
 mod pause;
 pub(super) mod preserve;
 
@@ -28,14 +29,14 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::cgroup;
 use hedgerow_shim::handle::Handle;
-use hedgerow_shim::instance::Instance;
+use hedgerow_shim::instance::{Files, Instance};
 use hedgerow_shim::judge::{Part, Sign};
 
 use self::fallback::Fallback;
 use self::firewall::Firewall;
 use self::images::Images;
 use self::pause::WithMemory;
-use super::backend::{Backend, Job, NotRun, Run};
+use super::backend::{Backend, Job, Kept, NotRun, Run};
 use super::error::{OciError, StartError};
 use super::health::Target;
 use super::shims::{Shims, ports_of};
@@ -61,6 +62,12 @@ impl Backend for Oci {
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
+        if let Some((config, handle)) = self.continue_kept(thread, job, run, &state) {
+            drop(state);
+            return Ok(self.adopt(thread, &config, handle));
+        }
+        thread.end_predecessor();
+
         let mut fallback = None;
         // A drill works on a copy.
         let has_data = matches!(state, State::Chosen { .. });
@@ -73,7 +80,7 @@ impl Backend for Oci {
         state.prepare(thread, job, None, thread.launch())?;
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
-        let plan = |store| self.images.command(job, (has_data, store), Some(run));
+        let plan = |store| self.images.command(job, (has_data, store), Some(run), None);
         let config = self.shims.describe(job, run, plan(store)?)?;
         if need_veth(&all.containers) {
             self.firewall.wait();
@@ -95,13 +102,23 @@ impl Backend for Oci {
         }
     }
 
+    fn stop_changed(
+        &self,
+        job: &Job,
+        files: &Files,
+        is_tried: bool,
+        runs: &dyn Fn() -> bool,
+    ) -> Option<Kept> {
+        self.stop_changed_containers(job, files, is_tried, runs)
+    }
+
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
         let (state, all) = state.needs(thread, job, self.with_disks(job))?;
         let (state, ()) = state.needs(thread, job, self.images.check(&all, job))?;
         let store = state.queue(job).ok();
         state.prepare(thread, job, None, thread.launch())?;
         // This populates new volumes, so the standby gets their files.
-        self.images.command(job, (true, store), None)?;
+        self.images.command(job, (true, store), None, None)?;
         Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);
         Ok(())
     }
@@ -135,6 +152,9 @@ impl Backend for Oci {
             true => self.firewall.during(&thread.instance.to_string(), watch),
             false => watch(),
         };
+        if thread.has_yielded() {
+            return exit;
+        }
         cgroup::thaw_left(&files);
         fallback::record_end(&config.folder, &exit);
         plan.remove_secrets(&config.folder);
@@ -151,6 +171,10 @@ impl Backend for Oci {
 
     fn end_observation(&self, folder: &Path) {
         Request::withdraw(folder);
+    }
+
+    fn end_trial(&self, folder: &Path) {
+        Request::withdraw_if_judged(folder);
     }
 }
 

@@ -42,6 +42,9 @@ pub(super) enum StartError {
     NoClock,
     #[error(transparent)]
     Calendar(#[from] CalendarError),
+    #[cfg(feature = "containers")]
+    #[error("its data cannot be saved: {0}")]
+    NotSaved(#[source] hedgerow_copies::error::CaptureFailure),
     #[error("this run has no store")]
     NoStore,
     #[error(transparent)]

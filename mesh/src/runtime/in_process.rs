@@ -256,6 +256,8 @@ impl Watch<'_> {
                 // Captures ask a hosted service directly.
                 Order::Freeze(answer) => drop(answer.try_send(Err(FreezeError::NoProcess))),
                 Order::Thaw | Order::Finish => self.live.resume(),
+                // Only a run under a shim gets these.
+                Order::Park(_) | Order::Yield(_) => {}
                 Order::Stop => {
                     self.live.resume();
                     ending.end(now + grace, Exit::Stopped);

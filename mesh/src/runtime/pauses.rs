@@ -53,6 +53,10 @@ impl Reminder {
         report(thread, is_paused);
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Sends the reminders if they are due. Returns the time until the next call.
     pub(super) fn send(&mut self, thread: &Thread, shim: &mut Connection) -> Option<Duration> {
         let (due, now) = (self.0.as_mut()?, Instant::now());

@@ -92,7 +92,7 @@ impl Shims {
         if thread.was_stopped() {
             return Ok(None);
         }
-        let (later, epoch) = (&job.spec.later, run.epoch);
+        let later = &job.spec.later;
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
         let launcher = launcher.with_addresses(job.addresses());
         let launcher = launcher.with_pauses(pauses::are_allowed(job, run));
@@ -104,13 +104,19 @@ impl Shims {
         // The preparation may have taken a while. By now the lease may be longer, or over.
         let until = run.until.0.max(thread.until());
         let handle = launcher.start(config, until)?;
-        thread.report(match later.health.is_given() {
-            // Clients are routed to the instance once it has passed its first check.
-            true => Report::Prepares { epoch },
-            false => Report::Started { epoch, ports: ports_of(config) },
-        });
+        report_start(thread, job, config);
         Ok(Some(handle))
     }
+}
+
+/// Tells the node that the service runs.
+pub(super) fn report_start(thread: &Thread, job: &Job, config: &instance::Instance) {
+    let epoch = thread.epoch;
+    thread.report(match job.spec.later.health.is_given() {
+        // Clients are routed to the instance once it has passed its first check.
+        true => Report::Prepares { epoch },
+        false => Report::Started { epoch, ports: ports_of(config) },
+    });
 }
 
 /// Fails if another program has a fixed port of the service. `is_own` tells the ports that its old version will give up.

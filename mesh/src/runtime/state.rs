@@ -65,6 +65,24 @@ impl State {
         Err(error)
     }
 
+    /// Gives the folder to a version that continues with the frozen processes of its predecessor.
+    #[cfg(feature = "containers")]
+    pub(super) fn prepare_running(&self, job: &Job) -> Result<(), StartError> {
+        let &Self::Chosen { epoch, begin: Begin::GoOn { .. }, version, .. } = self else {
+            // Only a service without a state begins in another way here.
+            return if job.spec.state.is_none() { Ok(()) } else { Err(StartError::NoStore) };
+        };
+        let state = job.spec.state.as_deref().unwrap_or_default().to_owned();
+        let is_guarded = links::is_served(&job.folder);
+        let work = move |worker: &mut StoreWorker| {
+            let _meter = worker.site.meter(Phase::Prepare);
+            undo::begin_in_running(worker, epoch, version)?;
+            worker.storage.before_run(&state, is_guarded);
+            Ok(())
+        };
+        self.queue(job)?.wait(work)?.map_err(StartError::NotSaved)
+    }
+
     /// Prepares the folder of the service, puts the state in it, and gives both to the owner. `then` is called before any
     /// capture can see the folder.
     pub(super) fn prepare(

@@ -4,6 +4,8 @@
 //! answers as they come. So it forwards an extension of the lease even while the service is being frozen or captured,
 //! or waits for its commits. While the socket takes all bytes, the driver writes the extensions itself.
 
+pub(super) mod parking;
+
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +23,7 @@ use hedgerow_shim::wire::{Cause, CommitResult, Message, Notice, Reply, Request, 
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::{mpsc, oneshot};
 
+use self::parking::Parked;
 use super::Reported;
 use super::health::{Checks, Target, Verdict};
 use super::pauses::{self, PauseReport, Reminder};
@@ -63,6 +66,10 @@ struct ShimState {
     failure: Option<Exit>,
     /// The time that the service gets to end by itself.
     stop_grace: Duration,
+    /// Whether the shim was asked to stop or to kill the service.
+    is_ending: bool,
+    /// The request to freeze the service for its next version.
+    parking: Option<(u64, Parked)>,
 }
 
 /// The facts about a running service that only its runtime knows.
@@ -115,11 +122,11 @@ impl Thread {
         let mut stopped = false;
         for order in self.orders.try_iter() {
             match order {
-                Order::Stop | Order::Kill | Order::Fail(_) => stopped = true,
+                Order::Stop | Order::Park(_) | Order::Kill | Order::Fail(_) => stopped = true,
                 Order::Freeze(answer) => {
                     let _ = answer.try_send(Err(FreezeError::BeingStarted));
                 }
-                Order::Thaw | Order::Finish | Order::Commit { .. } => {}
+                Order::Thaw | Order::Finish | Order::Yield(_) | Order::Commit { .. } => {}
             }
         }
         stopped
@@ -140,6 +147,7 @@ impl Thread {
         let mut state = ShimState { checks, is_frozen, stop_grace, ..ShimState::default() };
 
         let _first = self.shared.ports.set(ports.clone());
+        let _first = self.shared.files.set(handle.files().clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         let _first = self.shared.extender.set(handle.connection().extender());
         // The answer says what this service can reach. If there is none, the shim is gone.
@@ -168,7 +176,13 @@ impl Thread {
                 }
                 Ok(Some(Message::Notice(notice))) => self.on_notice(&mut state, &notice),
                 Ok(Some(Message::Reply { id, reply })) => {
-                    self.on_reply(&mut handle, &mut state, id, &reply);
+                    match state.parking.take_if(|(call, _)| *call == id) {
+                        Some((_, parked)) if reply == Reply::Ok && !state.pause.is_paused() => {
+                            return self.stay_parked(handle, parked);
+                        }
+                        Some(_) => drop(state.stop(handle.connection())),
+                        None => self.on_reply(&mut handle, &mut state, id, &reply),
+                    }
                 }
                 Ok(None) => {
                     let timeout = state.pause.send(self, handle.connection());
@@ -190,9 +204,8 @@ impl Thread {
         let _ = rustix::io::read(&self.wake, &mut [0; 8]);
     }
 
-    /// Sends all new requests to the shim. The lease comes first.
-    fn send_requests(&self, handle: &mut Handle, state: &mut ShimState) -> Result<(), ClientError> {
-        let connection = handle.connection();
+    /// Sends what waits for the socket, and the newest end of the lease.
+    fn send_lease(&self, connection: &mut Connection) -> Result<(), ClientError> {
         connection.flush()?;
 
         let until = self.until();
@@ -200,9 +213,21 @@ impl Thread {
             connection.extend(until)?;
             self.shared.sent_until.fetch_max(until, Ordering::Relaxed);
         }
+        Ok(())
+    }
+
+    /// Sends all new requests to the shim. The lease comes first.
+    fn send_requests(&self, handle: &mut Handle, state: &mut ShimState) -> Result<(), ClientError> {
+        let connection = handle.connection();
+        self.send_lease(connection)?;
 
         while let Ok(order) = self.orders.try_recv() {
             match order {
+                // Nothing may thaw a service that is being parked.
+                Order::Thaw | Order::Finish if state.parking.is_some() => {}
+                Order::Freeze(answer) if state.parking.is_some() => {
+                    let _ = answer.try_send(Err(FreezeError::BeingStarted));
+                }
                 Order::Freeze(answer) => match connection.send(Request::Freeze) {
                     Ok(call) => state.freeze = Some((call, answer)),
                     Err(error) => drop(answer.try_send(Err(FreezeError::Shim(error)))),
@@ -217,17 +242,19 @@ impl Thread {
                     state.checks = None;
                     connection.send(Request::Thaw)?;
                 }
-                Order::Stop => {
+                Order::Stop => state.stop(connection)?,
+                Order::Park(parked) if !state.is_ending => {
                     state.mark_thawed();
-                    // A service that is about to end need not answer.
-                    state.checks = None;
-                    let grace_ms = u32::try_from(state.stop_grace.as_millis()).unwrap_or(u32::MAX);
-                    connection.send(Request::Stop { grace_ms })?;
+                    if let Some((_, answer)) = state.freeze.take() {
+                        let _ = answer.try_send(Err(FreezeError::BeingStarted));
+                    }
+                    state.parking = Some((connection.send(Request::Freeze)?, parked));
                 }
-                Order::Kill => drop(connection.send(Request::Kill)?),
+                Order::Park(_) | Order::Yield(_) => {}
+                Order::Kill => state.kill(connection)?,
                 Order::Fail(exit) => {
                     state.failure = Some(exit);
-                    connection.send(Request::Kill)?;
+                    state.kill(connection)?;
                 }
                 Order::Commit { ticket, outcome } => {
                     if let Some(id) = commit_of(ticket, self.run_id) {
@@ -343,6 +370,19 @@ pub(super) fn report_address(
 }
 
 impl ShimState {
+    fn stop(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
+        self.mark_thawed();
+        // A service that is about to end need not answer.
+        (self.checks, self.parking, self.is_ending) = (None, None, true);
+        let grace_ms = u32::try_from(self.stop_grace.as_millis()).unwrap_or(u32::MAX);
+        connection.send(Request::Stop { grace_ms }).map(drop)
+    }
+
+    fn kill(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
+        (self.parking, self.is_ending) = (None, true);
+        connection.send(Request::Kill).map(drop)
+    }
+
     /// Marks the service as no longer frozen, also for a caller that relies on the freeze.
     fn mark_thawed(&mut self) {
         if let Some(stayed_frozen) = self.stayed_frozen.take() {

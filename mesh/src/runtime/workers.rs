@@ -14,8 +14,11 @@ use hedgerow_copies::scans::Freezer;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
+use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::Extender;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance::Files;
 use hedgerow_sys::places::service_folder;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::event::{EventfdFlags, eventfd};
@@ -28,6 +31,7 @@ use super::freezer::{OneFreezer, Pause};
 use super::shims::Ports;
 use super::start_locks::StartLocks;
 use super::worker::Thread;
+use super::worker::parking::Parked;
 use super::{PauseReport, Reported, locked_out};
 
 /// Orders that may wait for one instance: every commit that may wait, and a few more.
@@ -50,7 +54,7 @@ pub(crate) struct Workers {
 #[derive(Clone, Debug)]
 pub(super) struct Worker {
     run_id: u32,
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     orders: sync::SyncSender<Order>,
     pub(super) shared: Arc<Shared>,
     wake: Arc<OwnedFd>,
@@ -85,6 +89,14 @@ pub(super) struct Shared {
     pub(super) shim: AtomicU32,
     /// The ports of this board at which clients reach the service.
     pub(super) ports: OnceLock<Ports>,
+    /// The files of the shim.
+    pub(super) files: OnceLock<Files>,
+    /// Whether the node has asked this run to end.
+    pub(super) is_ending: AtomicBool,
+    /// Set when the node counts this run as ended, while its processes wait for the next version.
+    pub(super) parked: OnceLock<Parked>,
+    /// The parked run before this one, until this one has taken its processes or has ended them.
+    pub(super) predecessor: Mutex<Option<Worker>>,
 }
 
 impl Shared {
@@ -107,6 +119,10 @@ pub(super) enum Order {
     Finish,
     /// Ask the service to end, and kill it if it does not.
     Stop,
+    /// Freeze what is left of the service for its next version, and report the end of this run.
+    Park(Parked),
+    /// Give the shim of a parked run to the next run.
+    Yield(sync::SyncSender<Handle>),
     /// Kill the service.
     Kill,
     /// Kill the service, because it does not work, and report this exit.
@@ -155,7 +171,9 @@ impl Workers {
 
         let (orders, queue) = sync::sync_channel(ORDERS_MAX);
         let run_id = self.run_ids.fetch_add(1, Ordering::Relaxed);
-        let shared = Arc::new(Shared { launched: launched.into(), ..Shared::default() });
+        let predecessor = self.of(&instance).filter(|it| it.shared.parked.get().is_some()).into();
+        let shared =
+            Arc::new(Shared { launched: launched.into(), predecessor, ..Shared::default() });
         let worker = Worker { run_id, epoch, orders, shared: shared.clone(), wake: wake.clone() };
         let thread = Thread {
             instance: instance.clone(),
@@ -172,8 +190,12 @@ impl Workers {
         let workers = self.clone();
         let run = move || {
             let report = last_report(epoch, work(&thread));
+            thread.end_predecessor();
             workers.forget(&thread.instance, run_id);
-            thread.report(report);
+            // A parked run has reported its end before.
+            if thread.shared.parked.get().is_none() {
+                thread.report(report);
+            }
         };
 
         // The thread removes this entry when it ends, so the entry must exist first.
@@ -193,14 +215,19 @@ impl Workers {
     /// Extends a lease.
     pub(super) fn extend(&self, instance: &Instance, until: Time) {
         if let Some(worker) = self.all().get(instance) {
-            let Shared { until: newest, sent_until, extender, .. } = &*worker.shared;
-            let until = newest.fetch_max(until.0, Ordering::Relaxed).max(until.0);
+            worker.extend(until);
+        }
+    }
 
-            // If the extension cannot be written at once, the thread sends it.
-            if extender.get().is_some_and(|extender| extender.extend(until)) {
-                sent_until.fetch_max(until, Ordering::Relaxed);
-            } else {
-                worker.wake();
+    /// Gives each parked run the lease of its next start, or ends it if none is to come. Call it after each round of inputs.
+    pub(crate) fn follow_parked(&self, node: &Node) {
+        for (instance, worker) in self.all().iter() {
+            let Some(parked) = worker.shared.parked.get() else { continue };
+            match node.lease_until_next_start(instance).filter(|(epoch, _)| *epoch == worker.epoch)
+            {
+                Some((_, until)) if until.0 <= worker.shared.until.load(Ordering::Relaxed) => {}
+                Some((_, until)) => worker.extend(until),
+                None => parked.abandon(worker),
             }
         }
     }
@@ -360,6 +387,19 @@ impl Worker {
         let is_sent = self.orders.try_send(order).is_ok();
         self.wake();
         is_sent
+    }
+
+    fn extend(&self, until: Time) {
+        let Shared { until: newest, sent_until, extender, predecessor, .. } = &*self.shared;
+        locked(predecessor).iter().for_each(|parked| parked.extend(until));
+        let until = newest.fetch_max(until.0, Ordering::Relaxed).max(until.0);
+
+        // If the extension cannot be written at once, the thread sends it.
+        if extender.get().is_some_and(|extender| extender.extend(until)) {
+            sent_until.fetch_max(until, Ordering::Relaxed);
+        } else {
+            self.wake();
+        }
     }
 
     fn wake(&self) {

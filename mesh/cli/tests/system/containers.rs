@@ -12,6 +12,7 @@ mod hostile;
 mod inside;
 mod judged;
 mod older;
+mod partial_restarts;
 mod paths;
 mod postgres;
 mod protection;

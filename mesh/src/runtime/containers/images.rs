@@ -34,11 +34,12 @@ use tokio::sync::Semaphore;
 use self::activity::Activities;
 use super::blobs::fetch::{BlobFetcher, Wanted};
 use super::blobs::{self, Found};
+use super::partial_restart::Fingerprint;
 use super::preserve::Volumes;
 use crate::board::home::{CONTAINERS_SOCKET, IMAGES};
 use crate::board::registries;
 use crate::remote::imports::is_streamed;
-use crate::runtime::backend::{Job, Run};
+use crate::runtime::backend::{Job, Kept, Run};
 use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
@@ -212,7 +213,8 @@ impl Images {
     }
 
     /// Gets the images of a service, and records how its containers are to be run. Returns the command for its shim. Blocks
-    /// for as long as that takes. With `has_data`, it sets aside what the containers leave behind.
+    /// for as long as that takes. With `has_data`, it sets aside what the containers leave behind. With `kept`, the plan
+    /// is for a frozen supervisor that still has these containers.
     ///
     /// # Errors
     /// This board cannot run them. The text is for users.
@@ -221,6 +223,7 @@ impl Images {
         job: &Job,
         (has_data, states): (bool, Option<Queue>),
         run: Option<&Run>,
+        kept: Option<&Kept>,
     ) -> Result<Vec<String>, OciError> {
         let Job { instance, folder, swarm, .. } = job;
         let ordered = super::containers_of(job)?;
@@ -236,9 +239,7 @@ impl Images {
             disk: containers.disk,
             ordinal: instance.ordinal,
             is_job: job.spec.later.job.is_some(),
-            has_siblings: (1..COUNT_MAX).contains(&instance.ordinal)
-                || job.spec.later.placement.instances() > 1
-                || job.spec.later.scaling.is_some(),
+            has_siblings: has_siblings(job),
         };
         let volumes =
             has_data.then(|| Volumes::open(folder).map(|it| it.with_store(states))).transpose()?;
@@ -265,13 +266,19 @@ impl Images {
                 containers::Mount { target: read.target.to_string(), source, read_only: false };
             plan.containers.iter_mut().for_each(|it| it.container.mounts.push(mount.clone()));
         }
-        if let Some(Err(error)) = run.map(|run| super::layers::prepare(folder, &plan, run.epoch)) {
+        if let Some(Err(error)) =
+            run.map(|run| super::layers::prepare(folder, &plan, run.epoch, kept))
+        {
             // A service must start on a full disk.
             tracing::warn!(%instance, %error, "its files outside of volumes may not outlast this run");
         }
         let is_judged = run.is_some_and(|it| it.is_judged);
-        plan.save(folder)
-            .and_then(|()| self.allow_messaging(job, run))
+        let saved = match kept {
+            Some(_) => plan.replace(folder),
+            None => plan.save(folder).and_then(|()| self.allow_messaging(job, run)),
+        };
+        saved
+            .inspect(|()| Fingerprint::of(job, &ordered).save(folder))
             .and_then(|()| judged::request_signs(job, &plan, &images, is_judged))
             .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
@@ -339,6 +346,15 @@ impl Images {
         Ok(unused?.bytes)
     }
 
+    /// These containers as a plan has them. Blocks.
+    pub(super) fn planned(
+        &self,
+        containers: &Containers,
+        job: &Job,
+    ) -> Result<Vec<Planned>, OciError> {
+        Ok(planned(containers, &self.get(containers, job)?))
+    }
+
     /// Gets the images of these containers, and checks that they have the users and the programs. Blocks.
     pub(super) fn check(&self, containers: &Containers, job: &Job) -> Result<(), OciError> {
         let images = self.get(containers, job)?;
@@ -403,6 +419,13 @@ impl Images {
         };
         containers.containers.iter().map(one).collect()
     }
+}
+
+/// Whether the service has other instances.
+pub(super) fn has_siblings(job: &Job) -> bool {
+    (1..COUNT_MAX).contains(&job.instance.ordinal)
+        || job.spec.later.placement.instances() > 1
+        || job.spec.later.scaling.is_some()
 }
 
 /// The digests of the images of these containers, and of the archives of their read-only volumes, with which each further

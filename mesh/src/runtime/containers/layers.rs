@@ -15,12 +15,19 @@ use hedgerow_containers::stopped::LABEL;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_sys::beneath::{Folder, Status};
 
+use crate::runtime::backend::Kept;
+
 /// The file in a layer that identifies its container.
 const ID: &str = "id";
 const ID_BYTES_MAX: u64 = 128;
 
-/// Removes the layers that no container of this plan continues, and makes the missing ones. No container may run.
-pub(super) fn prepare(service: &Path, plan: &Plan, epoch: Epoch) -> io::Result<()> {
+/// Removes the layers that no container of this plan continues, and makes the missing ones. Only the `kept` containers may run.
+pub(super) fn prepare(
+    service: &Path,
+    plan: &Plan,
+    epoch: Epoch,
+    kept: Option<&Kept>,
+) -> io::Result<()> {
     // Each run of a job is a new container.
     let is_local = !plan.memory && !plan.disk && !plan.is_job;
     let containers = plan.containers.iter().filter(|_| is_local);
@@ -33,7 +40,8 @@ pub(super) fn prepare(service: &Path, plan: &Plan, epoch: Epoch) -> io::Result<(
     for name in all.list()?.collect::<io::Result<Vec<_>>>()? {
         let recorded = all.read_to_string(Path::new(&name).join(ID), ID_BYTES_MAX).ok();
         let wanted = name.to_str().and_then(|name| ids.get(name)).filter(|_| is_trusted);
-        if wanted.is_none() || recorded.as_ref() != wanted {
+        let is_in_use = kept.zip(name.to_str()).is_some_and(|(kept, name)| kept.contains(name));
+        if !is_in_use && (wanted.is_none() || recorded.as_ref() != wanted) {
             // A crash must not leave a part of the files with a valid id.
             let _ = all.remove_file(Path::new(&name).join(ID));
             all.remove_tree(&name)?;

@@ -139,7 +139,7 @@ impl Volumes {
     }
 
     /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are
-    /// about to be imported. No container may run.
+    /// about to be imported. No container may run, except frozen ones whose volumes get no new files.
     pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
         // This also covers the import that follows. A service must start on a full disk, and markers rarely change.
         if let Err(error) = self.before_change(MARKERS) {
@@ -425,6 +425,17 @@ pub(crate) fn reset_volume(
         new.set_mode("", old.mode)?;
     }
     folder.sync()
+}
+
+/// Makes all that was written to `folder` durable. `volumes` is the state folder that has it.
+pub(super) fn sync_disk(folder: &Folder, volumes: &Path) -> io::Result<()> {
+    const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
+    rustix::fs::syncfs(folder.open_itself()?)?;
+    // In a partial restart, that call only passes the data to the file server. Its disk is that of the folder above.
+    if rustix::fs::fstatfs(folder)?.f_type as u32 == FUSE_SUPER_MAGIC {
+        rustix::fs::syncfs(Folder::open(volumes.join(".."))?.open_itself()?)?;
+    }
+    Ok(())
 }
 
 /// The name of the marker with the `Imported` record. No volume has a name that begins with a dot.

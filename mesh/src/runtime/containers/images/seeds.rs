@@ -16,8 +16,8 @@ use hedgerow_sys::beneath::Folder;
 
 use crate::remote::edits::{key_of, version_of};
 use crate::remote::imports::is_streamed;
-use crate::runtime::containers::preserve::Volumes;
 use crate::runtime::containers::preserve::edits::Unpack;
+use crate::runtime::containers::preserve::{Volumes, sync_disk};
 use crate::runtime::error::OciError;
 
 /// The folder of the markers, beside the volumes. No volume has a name that begins with a dot.
@@ -124,7 +124,7 @@ fn populate_one(
         let new = markers.make_folders(NEW, 0o755)?;
         // No container runs, so nothing can replace a part of this path with a link.
         unpack(&volumes.join(MARKERS).join(NEW)).inspect_err(|_| drop(markers.remove_tree(NEW)))?;
-        rustix::fs::syncfs(new.open_itself()?)?;
+        sync_disk(&new, volumes)?;
         state.remove_tree(name)?;
         markers.rename(NEW, &state, name)?;
         state.sync()?;

@@ -198,7 +198,7 @@ impl Editable {
         let undo = records.make_folders(undo_of(wanted), 0o700)?;
         let undone = self.write_undo(&undo, &changes)?;
         self.write_old_rights(&undo, &new)?;
-        rustix::fs::syncfs(new.open_itself()?)?;
+        self.sync_disk(&new)?;
         Ok((changes, undone))
     }
 
@@ -392,8 +392,12 @@ impl Editable {
             }
         }
         self.set_rights(from)?;
-        take_listing(records, from)?;
-        Ok(rustix::fs::syncfs(records.open_itself()?)?)
+        take_listing(records, from, || self.sync_disk(records))?;
+        self.sync_disk(records)
+    }
+
+    fn sync_disk(&self, folder: &Folder) -> io::Result<()> {
+        super::sync_disk(folder, &self.volumes.service.join(VOLUMES))
     }
 
     /// The file or link that the service has put in the place of a folder above `name`.
@@ -468,13 +472,17 @@ fn save(records: &Folder, history: &History) -> io::Result<()> {
 }
 
 /// Makes the listing of `edits` that of the volume. It is copied, because a repeated undo needs the file again.
-fn take_listing(records: &Folder, edits: &Folder) -> io::Result<()> {
+fn take_listing(
+    records: &Folder,
+    edits: &Folder,
+    sync: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
     if !edits.has(LISTING) {
         return records.remove_tree(LISTING);
     }
     records.remove_tree(FILES)?;
     io::copy(&mut edits.file(LISTING)?, &mut records.create(FILES, 0o600)?)?;
-    rustix::fs::syncfs(records.open_itself()?)?;
+    sync()?;
     records.rename(FILES, records, LISTING)
 }
 
