@@ -2,6 +2,7 @@
 
 mod adoption;
 mod commands;
+mod partial_restarts;
 
 use std::fs;
 use std::io::Write as _;

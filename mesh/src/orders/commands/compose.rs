@@ -81,7 +81,7 @@ impl Orders {
         builds::build_ahead(&self.session, service, build).await
     }
 
-    /// Orders the present revision again, with exactly these containers stopped. The other containers restart.
+    /// Orders the present revision again, with exactly these containers stopped. The other containers may restart.
     ///
     /// # Errors
     /// As for [`Orders::rollback`].

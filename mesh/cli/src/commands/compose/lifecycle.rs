@@ -5,6 +5,7 @@ use hedgerow::orders::{Error, Revision};
 use hedgerow_compose::Options;
 
 use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
+use super::up::deploy_edits;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
 use crate::commands::service::lifecycle::warn_of_edits;
@@ -228,8 +229,10 @@ async fn restart_containers(project: &Project<'_>, Names { names }: Names) -> Ou
     if live.is_stopped() || wanted.iter().any(|it| revision.stopped_containers().contains(it)) {
         return start_containers(project, (&live, &revision), &chosen).await;
     }
-    let context = project.context;
-    if names.is_empty() {
+    let (context, restarted) =
+        (project.context, deploy_edits(project, (&live, &revision), &chosen).await?);
+    wanted.retain(|it| !restarted.contains(it));
+    if names.is_empty() && restarted.is_empty() {
         return restart_target(context, &project.target(), None, |it| context.show_result(&it))
             .await;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use hedgerow::control::schema::{
     ContainerState, ContainerView, Detail, InstanceView, ServiceState,
@@ -183,6 +184,13 @@ impl<'a> Project<'a> {
 }
 
 impl Live {
+    /// The containers that have run without a restart since this moment.
+    pub(super) fn running_since(&self, moment: Instant) -> Set {
+        let is_older = |ms| Duration::from_millis(ms) > moment.elapsed();
+        let older = self.containers.iter().filter(|it| it.uptime_ms.is_some_and(is_older));
+        older.map(|it| it.name.clone()).collect()
+    }
+
     pub(super) fn is_stopped(&self) -> bool {
         matches!(self.view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
     }

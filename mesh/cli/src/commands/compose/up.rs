@@ -1,6 +1,6 @@
 //! `compose up` and `compose create`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hedgerow::control::schema::{ContainerState, ContainerView};
 use hedgerow::orders::{Error, Preview, Resume, Revision, Run, Source, Started};
@@ -65,7 +65,7 @@ pub(super) struct CreateArgs {
     remove_orphans: bool,
 }
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub(super) struct ImageArgs {
     /// Build each image that has `build` in the compose file, also if it exists.
     #[arg(long)]
@@ -94,24 +94,30 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
     if !wanted.is_empty() {
         wanted = choose(project, before.as_ref(), &mut run, wanted, &args).await?;
     }
+    let began = Instant::now();
     let started = order(project, &mut run).await?;
-    // An order that changes nothing starts nothing.
+    // An order starts only the containers that it changes.
     if let (Some(before), Some(live)) = (before, project.live().await?)
         && !before.is_stopped()
-        && before.view.spec == live.view.spec
         && live.view.job.is_none()
     {
-        if !run.kept_images.is_empty() {
+        let (is_unchanged, kept) = (before.view.spec == live.view.spec, live.running_since(began));
+        if is_unchanged && !run.kept_images.is_empty() {
             let pull = context.command("compose pull");
             context.note(&format!(
                 "{} keeps its present version. For newer images, first run `{pull}`.",
                 project.name()
             ));
         }
-        if args.force_recreate {
+        if args.force_recreate && (is_unchanged || !kept.is_empty()) {
             context.orders().discard_layers(project.name()).await;
             restart_target(context, &project.target(), None, |_| Ok(())).await?;
-        } else if !live.view.is_everywhere() {
+        } else if !is_unchanged && !kept.is_empty() {
+            context.note(&format!(
+                "Unchanged, and still running: {}.",
+                Vec::from_iter(kept).join(", ")
+            ));
+        } else if is_unchanged && !live.view.is_everywhere() {
             let revision = project.revision().await?;
             let wanted =
                 if wanted.is_empty() { in_order(&revision).into_iter().collect() } else { wanted };
@@ -170,7 +176,7 @@ async fn choose(
     }
     let (previewed, planned) = preview(project, run).await?;
     let wanted = if args.no_deps { named } else { with_dependencies(&planned, &named) };
-    // Adding a container that `stop` has stopped would change the order, which restarts all others.
+    // Adding a container that `stop` has stopped would change the order, which may restart all others.
     let keeps_order = previewed.change == "unchanged"
         && live.is_some_and(|it| !it.is_stopped())
         && !args.force_recreate
@@ -180,6 +186,50 @@ async fn choose(
         project.check_stoppable(&planned, &run.stopped).await?;
     }
     Ok(wanted)
+}
+
+/// Deploys the edits of files that only the `chosen` containers mount, and only for reading. Nothing is deployed if the
+/// project has other changes. Returns the containers that have restarted.
+pub(super) async fn deploy_edits(
+    project: &Project<'_>,
+    (live, present): (&Live, &Revision),
+    chosen: &Set,
+) -> Outcome<Set> {
+    if project.context.orders().changed_files(project.name()).await.is_empty() {
+        return Ok(Set::new());
+    }
+    let mut run =
+        describe(project, Some(live), &ImageArgs::default(), &DataArgs::default(), None).await?;
+    run.stopped = present.stopped_containers();
+    // `up` explains why the files cannot be deployed.
+    let Ok((_, planned)) = preview(project, &mut run).await else { return Ok(Set::new()) };
+    if !has_only_edits_of(present, &planned, chosen) {
+        return Ok(Set::new());
+    }
+
+    let began = Instant::now();
+    show_started(project.context, order(project, &mut run).await?).await?;
+    let kept = project.live().await?.map(|live| live.running_since(began));
+    Ok(chosen - &kept.unwrap_or_default())
+}
+
+/// Whether two revisions differ only in read-only volumes of the `chosen` containers.
+fn has_only_edits_of(present: &Revision, planned: &Revision, chosen: &Set) -> bool {
+    let without_their_files = |revision: &Revision| {
+        let (mut spec, mut all) = (revision.spec.clone(), revision.spec.containers()?);
+        let mut others = Set::new();
+        for container in &all.containers {
+            let is_chosen = chosen.contains(&container.name);
+            let mounts = container.mounts.iter().filter(|it| !is_chosen || !it.read_only);
+            others.extend(mounts.filter_map(|it| it.source.volume()).map(str::to_owned));
+        }
+        let is_other = |key: &str| key.split('/').next().is_some_and(|it| others.contains(it));
+        all.seeds.retain(|key, _| is_other(key));
+        all.files.retain(|key, _| is_other(key));
+        spec.later.containers = Default::default();
+        Some((spec, all))
+    };
+    without_their_files(present) == without_their_files(planned)
 }
 
 /// The order of the files. It keeps the options of the present revision, unless the command gives them again.
