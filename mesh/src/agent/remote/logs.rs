@@ -245,11 +245,11 @@ impl Reader {
             let mut before = cursor.skip_to_last(bytes)?;
             let (mut has_all, mut starts) = (before.is_none(), VecDeque::new());
             while let Some((line, mark)) = cursor.next()? {
-                let time = Line::of(&line).time;
-                if self.query.admits(&line, log.holds) && time >= from {
+                if self.query.admits(&line, log.holds) && Line::of(&line).time >= from {
                     starts.push_back(before);
                 }
-                has_all |= starts.len() > wanted || !time.is_empty() && time < from;
+                // An older line does not end the search, because the clock may have gone back.
+                has_all |= starts.len() > wanted;
                 starts.drain(..starts.len().saturating_sub(wanted));
                 before = Some(mark);
             }

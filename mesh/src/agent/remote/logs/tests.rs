@@ -123,3 +123,12 @@ fn a_tail_is_exact_however_far_back_it_begins() {
     }
     assert!(folder.read(&mut Query { tail: Some(0), ..Query::default() }).0.is_empty());
 }
+
+#[test]
+fn recent_lines_are_found_above_those_of_a_clock_that_went_back() {
+    let folder = Folder::new();
+    folder.write(None, unix_ms(), "out recent\n");
+    (0..200).for_each(|ms| folder.write(None, ms, &format!("out {}\n", "x".repeat(4000))));
+    let lines = folder.read(&mut Query { ago_ms: Some(3_600_000), ..Query::default() }).0;
+    assert_eq!(lines[0], "recent");
+}
