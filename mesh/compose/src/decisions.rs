@@ -27,6 +27,9 @@ pub struct Known {
     pub is_untold: bool,
     /// The paths that were state at the last run. The order cannot distinguish `/media` from `./media`: both are the volume `media`.
     pub state: Vec<PathBuf>,
+    /// If the service was removed: the volumes of the data with which it may continue.
+    #[doc(hidden)]
+    pub resumable: BTreeSet<String>,
     /// The containers of the other services, by their names.
     pub others: BTreeMap<String, Containers>,
     /// The data folder of this board.

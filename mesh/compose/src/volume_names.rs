@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow_core::service::containers::Containers;
-
+use crate::decisions::Known;
+use crate::error::ComposeError;
 use crate::variables::{PROJECT_NAME, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node};
@@ -24,16 +24,16 @@ pub(crate) fn docker_names(file: &Node, variables: &Variables<'_>) -> BTreeMap<S
 
 /// For each of the `mounted` keys that stands for the volume of another key, that other key.
 ///
-/// A key that has a volume in the present containers, `before`, keeps it, because that volume has its data.
+/// A key that already has a volume keeps it, because that volume has its data.
 pub(crate) fn aliases(
     (file, variables): (&Node, &Variables<'_>),
     mounted: &BTreeSet<&str>,
-    before: &Containers,
+    known: &Known,
     warnings: &mut Warnings,
-) -> BTreeMap<String, String> {
-    let mounts = before.containers.iter().flat_map(|container| &container.mounts);
+) -> Result<BTreeMap<String, String>, ComposeError> {
+    let mounts = known.before.containers.iter().flat_map(|container| &container.mounts);
     let existing: BTreeSet<&str> = mounts.filter_map(|mount| mount.source.volume()).collect();
-    let exists = |key: &Key| existing.contains(&*key.name);
+    let exists = |key: &Key| existing.contains(&*key.name) || known.resumable.contains(&key.name);
 
     // The first key of each name gets the volume. The order of the files must not decide that.
     let mut volumes = Vec::from_iter(declared(file));
@@ -51,6 +51,12 @@ pub(crate) fn aliases(
             continue;
         }
 
+        if known.is_untold {
+            return Err(key.at.error(format!(
+                "no board reports whether `{}` or `{first}` has the data of the volume `{name}`: start a board of the service",
+                key.name
+            )));
+        }
         if !exists(key) {
             aliases.insert(key.name.clone(), first.clone());
         } else if mounted.contains(&*key.name) {
@@ -62,7 +68,7 @@ pub(crate) fn aliases(
             warnings.add(&key.at, text);
         }
     }
-    aliases
+    Ok(aliases)
 }
 
 pub(crate) fn is_external(volume: &Node) -> bool {

@@ -45,7 +45,7 @@ impl<'a> Volumes<'a> {
         let (decisions, names, roots, empty_folders, texts) = Default::default();
         let (before, disk) = (&known.before, &variables.budget.disk);
         let aliases =
-            volume_names::aliases((file, variables), &mounted_keys(binds), before, warnings);
+            volume_names::aliases((file, variables), &mounted_keys(binds), known, warnings)?;
         let mut all = Self {
             folder,
             options,

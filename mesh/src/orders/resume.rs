@@ -118,6 +118,32 @@ pub(super) async fn choose_data(
     Ok(search.found)
 }
 
+/// The volumes of the data with which a removed service may continue. A compose file depends on them, so this comes
+/// before [`choose_data`], which reports all obstacles.
+pub(super) async fn resumable_volumes(
+    session: &Session,
+    service: &str,
+    run: &Run,
+) -> Result<BTreeSet<String>> {
+    let begins_empty = run.is_release || matches!(run.resume, Resume::Warn | Resume::Fresh);
+    if begins_empty || session.find(service).await?.is_some() {
+        return Ok(BTreeSet::new());
+    }
+
+    let mut boards = session.board.status().await?.nodes;
+    session.remove_witnesses(&mut boards).await;
+    let lists =
+        Vec::from_iter(boards.into_iter().map(|board| list_on(session, board, service, &[0])));
+    let answers: Vec<_> = stream::iter(lists).buffered(BOARDS_AT_ONCE).collect().await;
+
+    let last = if let Resume::UpTo(epoch) = run.resume { epoch } else { u64::MAX };
+    let found = answers.into_iter().flat_map(|(_, list)| list.unwrap_or_default());
+    let newest = found
+        .filter(|data| data.origin.epoch <= last)
+        .max_by_key(|data| rank(data.origin, Commit::Async));
+    Ok(newest.into_iter().flat_map(|data| data.volumes).collect())
+}
+
 /// Lets the boards copy the chosen data into uploads, and adds those to `uploads`.
 pub(super) async fn upload(
     session: &Session,
@@ -129,7 +155,7 @@ pub(super) async fn upload(
         let (instance, name) = (instance(spec, *ordinal), &board.name);
         let step = session.step(Progress::Began(&format!("{name} reads the data of {instance}")));
         let which = (*ordinal, data.id.clone(), spec.later.log.is_some());
-        let upload = call(session, board.node, spec, Verb::UploadRemoved, which);
+        let upload = call(session, board.node, &spec.name, Verb::UploadRemoved, which);
         let state = progress::showing_progress(session, board.node, &instance, upload).await;
         let failure =
             format!("{name} cannot prepare the data of {instance}, so nothing was changed");
@@ -196,7 +222,7 @@ async fn search_boards(
     let mut nodes = status.nodes;
     session.remove_witnesses(&mut nodes).await;
     let members = nodes.into_iter().filter(|it| it.board_state() != BoardState::Left);
-    let lists: Vec<_> = members.map(|board| list_on(session, board, spec, new)).collect();
+    let lists: Vec<_> = members.map(|board| list_on(session, board, &spec.name, new)).collect();
     let mut answers = stream::iter(lists).buffered(BOARDS_AT_ONCE);
 
     let placement = &spec.later.placement;
@@ -221,11 +247,11 @@ async fn search_boards(
 async fn list_on(
     session: &Session,
     board: NodeView,
-    spec: &ServiceSpec,
+    service: &str,
     new: &[u16],
 ) -> (NodeView, Result<Vec<Removed>>) {
     let list = if is_reachable(&board) {
-        call(session, board.node, spec, Verb::FindRemoved, new.to_vec()).await
+        call(session, board.node, service, Verb::FindRemoved, new.to_vec()).await
     } else {
         Err(Error::Failed(format!("it is {}", board.state)))
     };
@@ -236,11 +262,11 @@ async fn list_on(
 async fn call<T: DeserializeOwned>(
     session: &Session,
     board: NodeId,
-    spec: &ServiceSpec,
+    service: &str,
     verb: Verb,
     details: impl Serialize,
 ) -> Result<T> {
-    let task = service_task(&spec.name, verb, &details).map_err(Error::Refused)?;
+    let task = service_task(service, verb, &details).map_err(Error::Refused)?;
     let begun = timeout(BEGIN_TIMEOUT, session.begin(board, task)).await;
     let channel = begun.map_err(|_| Error::Failed("it does not answer".to_owned()))??;
     Pipe::of_asker(&channel).without_work_limit().expect_json().await.map_err(Error::Refused)

@@ -5,7 +5,7 @@
 //!
 //! A deployment that would make a second copy is refused. If that copy exists already, it gets a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use futures::stream::{self, StreamExt as _};
@@ -15,7 +15,7 @@ use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::Containers;
 use hedgerow_core::service::spec::ServiceSpec;
 
-use super::listing::shown;
+use super::listing::{Checkout, Tree, shown};
 use super::specs::volumes_of;
 use super::{
     Error, Pasted, Result, Revision, Run, Session, Written, history, imports, left_behind,
@@ -35,6 +35,8 @@ struct Stack {
     docker_names: BTreeMap<String, String>,
     /// The mounted file or folder from which each other volume comes, as far as that is known.
     paths: BTreeMap<String, PathBuf>,
+    /// The folder that has filled each of these volumes, if that is a single known one.
+    checkouts: BTreeMap<String, Checkout>,
     first_file: Option<ComposeFile>,
     included: Vec<ComposeFile>,
 }
@@ -49,6 +51,8 @@ struct Deployment {
     stack: Stack,
     /// The containers that its service has now. None: the service exists, but no board has named them.
     present: Option<Containers>,
+    /// The volumes that it has had before its removal, if it may continue with them.
+    resumable: BTreeSet<String>,
 }
 
 /// Something that two services would both have.
@@ -68,12 +72,17 @@ pub(super) async fn check(
     run: &Run,
     spec: &ServiceSpec,
     (written, resolved): (&Written, &Resolved),
+    resumable: &BTreeSet<String>,
 ) -> Result<()> {
     let present = match session.find(&spec.name).await? {
         Some(view) => left_behind::deployed(session, view).await?.map(|it| it.containers),
         None => Some(Containers::default()),
     };
-    let deployment = Deployment { stack: Stack::new(spec, written, Some(resolved)), present };
+    let deployment = Deployment {
+        stack: Stack::new(spec, written, Some(resolved)),
+        present,
+        resumable: resumable.clone(),
+    };
     if !deployment.may_share() {
         return Ok(());
     }
@@ -95,9 +104,8 @@ pub(super) async fn check(
             duplicates.extend(deployment.same_paths(&other));
         }
 
-        // Resumed data is a copy that exists, and a renamed project has a check of its own.
+        // A renamed project has a check of its own.
         let may_refuse = duplicates.iter().any(|duplicate| duplicate.is_refused)
-            && !run.resume.is_required()
             && !left_behind::is_former(session, view, spec, run).await?;
         for Duplicate { text, is_refused } in duplicates {
             if is_refused && may_refuse {
@@ -146,7 +154,8 @@ impl Deployment {
     }
 
     fn is_new(&self, volume: &str) -> bool {
-        self.present.as_ref().is_some_and(|present| !volumes_of(present).contains(volume))
+        !self.resumable.contains(volume)
+            && self.present.as_ref().is_some_and(|present| !volumes_of(present).contains(volume))
     }
 
     /// Finds out whether one of the two projects includes the other one.
@@ -205,10 +214,12 @@ impl Deployment {
             // CI may clone each project to the same place, and a project may lie in a folder that another one mounts.
             let is_meant = path.starts_with(&their_path)
                 && *folder != other.folder
-                && !folder.starts_with(&their_path);
+                && !folder.starts_with(&their_path)
+                && !other.is_from_elsewhere(&their_volume, &their_path);
             let text = format!(
-                "{owner} has its own copy of {}, so {name} and {owner} do not see each other's changes there. {}. For \
-                 separate files, mount another folder",
+                "{owner} has its own copy of {}, so {name} and {owner} do not see each other's changes there. {}. If both \
+                 only read them, add `:ro` in both files. For separate files, mount another folder. If a removed {name} had \
+                 its own copy, `run --resume` continues with that",
                 shown(&their_path),
                 way_out(name, owner)
             );
@@ -235,11 +246,7 @@ impl Deployment {
         for (key, name) in self.stack.docker_names.iter().filter(|(key, _)| self.is_new(key)) {
             // A new project gets a question or a warning about the data that Docker has.
             let may_adopt = is_new_project && imports::docker::data_of(name).is_some();
-            if !may_adopt
-                && resolved.external_volumes.contains(key)
-                && !is_imported(key)
-                && !run.resume.is_required()
-            {
+            if !may_adopt && resolved.external_volumes.contains(key) && !is_imported(key) {
                 session.warn(&format!("the external volume `{key}` begins empty"));
             }
         }
@@ -267,8 +274,14 @@ impl Stack {
         let first_file = (!included.is_empty()).then(|| included.remove(0));
         included.retain(|file| resolved.is_some_and(|all| all.included.contains(&file.path)));
 
+        let checkouts = written.listings.iter().filter_map(|(volume, listing)| {
+            let checkout = listing.checkout.clone().filter(|it| *it != Checkout::SEVERAL)?;
+            Some((volume.clone(), checkout))
+        });
+        let checkouts = checkouts.collect();
+
         let folder = written.computer.folder.clone().unwrap_or_default();
-        Self { name, containers, folder, docker_names, paths, first_file, included }
+        Self { name, containers, folder, docker_names, paths, checkouts, first_file, included }
     }
 
     /// A revision has the files of its project, so this also works for one that an earlier release has stored.
@@ -286,6 +299,12 @@ impl Stack {
         let Some(theirs) = &other.first_file else { return false };
         self.included.iter().any(|file| file.is_same_as(theirs))
             && has_all(&self.containers, &other.containers)
+    }
+
+    /// Whether a volume has come from another folder than the one at `path` here. Two computers may each have a `/srv/data`.
+    fn is_from_elsewhere(&self, volume: &str, path: &Path) -> bool {
+        let here = Tree::open(path).map(|tree| Checkout::of(&tree));
+        self.checkouts.get(volume).is_some_and(|theirs| Some(theirs) != here.as_ref())
     }
 
     /// A volume that comes from `path`, from a folder above it or from a part of it, and where it comes from.

@@ -1,6 +1,6 @@
 //! Makes a specification of each kind of description, and imports the images and files that it names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -19,7 +19,8 @@ use crate::orders::preview::UNREAD;
 use crate::orders::specs::{containers_in, set_containers};
 use crate::orders::{
     Error, FileKind, ImageService, Pasted, Result, Run, ServiceFile, Session, Source, Written,
-    builds, compose, containers, history, images, imports, left_behind, networks, paths, sharing,
+    builds, compose, containers, history, images, imports, left_behind, networks, paths, resume,
+    sharing,
 };
 
 /// Reads the description of one [`Run`], and keeps what it finds beside the specification.
@@ -125,12 +126,12 @@ impl<'a> Reader<'a> {
     /// The service of a compose project.
     pub(in crate::orders) async fn read_project(&mut self, files: &Files) -> Result<ServiceSpec> {
         let Self { session, run, .. } = *self;
-        let (compose, resolved) = self.parse_project(files).await?;
+        let (compose, resolved, resumable) = self.parse_project(files).await?;
 
         // All checks come before the downloads and builds, which can take minutes.
         let (mut spec, is_everywhere) = containers::with_settings(session, &compose, run).await?;
         self.is_everywhere = is_everywhere;
-        sharing::check(session, run, &spec, (&self.written, &resolved)).await?;
+        sharing::check(session, run, &spec, (&self.written, &resolved), &resumable).await?;
         let mut all = Containers::parse(&spec.later.containers)?;
         if let Some(pasted) = run.pasted() {
             let deployed = left_behind::containers_of(session, &compose.name);
@@ -158,8 +159,12 @@ impl<'a> Reader<'a> {
         Ok(spec)
     }
 
-    /// Parses the files of a project, and decides about its paths, volumes and networks.
-    async fn parse_project(&mut self, files: &Files) -> Result<(Compose, Resolved)> {
+    /// Parses the files of a project, and decides about its paths, volumes and networks. Also returns the volumes that
+    /// it may resume.
+    async fn parse_project(
+        &mut self,
+        files: &Files,
+    ) -> Result<(Compose, Resolved, BTreeSet<String>)> {
         let Self { session, run, .. } = *self;
 
         // The revision keeps the variables that the files use. A release must be the same everywhere, so it sees none.
@@ -170,20 +175,24 @@ impl<'a> Reader<'a> {
             used.lock().ok()?.insert(name.to_owned(), value.clone());
             Some(value)
         };
-        let read = |options: &Options, known: &Known| read_files(files, &variable, options, known);
+        let resolved = files.resolve(&variable)?;
+        let resumable = resume::resumable_volumes(session, &resolved.name, run).await?;
+        let read = |options: &Options, known: &Known| {
+            let mut known = known.clone();
+            known.resumable.clone_from(&resumable);
+            read_files(files, &variable, options, &known)
+        };
         let options = run.pasted().map(|_| Pasted::options(files, &run.compose));
         let options = options.as_ref().unwrap_or(&run.compose);
         let mut compose = paths::decide_paths(session, options, read).await?;
         let variables = used.lock().map(|all| all.clone()).unwrap_or_default();
         self.written.add_project(files, &compose, variables);
 
-        let resolved = files.resolve(&variable)?;
-
         for warning in &compose.warnings {
             session.warn(&warning.to_string());
         }
         networks::adapt_to_old_boards(session, &mut compose).await?;
-        Ok((compose, resolved))
+        Ok((compose, resolved, resumable))
     }
 
     async fn read_pasted(&mut self, pasted: &Pasted) -> Result<ServiceSpec> {

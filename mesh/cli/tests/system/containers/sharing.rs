@@ -58,6 +58,26 @@ fn a_second_project_cannot_have_a_folder_that_the_first_has_imported() {
         let refused = run(&shells, "second", &["--state", shells.path(path).to_str().unwrap()]);
         assert!(refused.failure(1, "shared-volume").contains("first has its own copy"), "{path}");
     }
+
+    // As on another computer, this is another folder with the same path.
+    shells.on_board("mv srv/files srv/moved; mkdir srv/files");
+    run(&shells, "second", &state).json();
+}
+
+#[test]
+fn a_removed_project_finds_the_key_that_has_the_data_of_its_shared_volume() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    write(&shells, "app", "'plain:/first'", "");
+    run(&shells, "app", &[]).json();
+    shells.inside("app", "echo kept > /first/file");
+
+    // Without the data, this key would get the volume, because it is first in the alphabet.
+    write(&shells, "app", "'plain:/first', 'named:/second'", "{name: app_plain}");
+    run(&shells, "app", &[]).json();
+    assert_eq!(shells.inside("app", "cat /second/file"), "kept\n");
+    shells.boards[0].json(&["rm", "app"]);
+    run(&shells, "app", &["--resume"]).json();
+    assert_eq!(shells.inside("app", "cat /first/file /second/file"), "kept\nkept\n");
 }
 
 /// The steps are those of the guide.
