@@ -105,6 +105,18 @@ async fn holders(
     Ok(answers.into_iter().flat_map(of_board).collect())
 }
 
+/// Whether this board says that it has the archive with this digest.
+pub(super) async fn has_archive(
+    session: &Session,
+    board: NodeId,
+    service: &str,
+    digest: &str,
+) -> bool {
+    let wanted = Wanted { parts: vec![digest.to_owned()], ..Wanted::default() };
+    let answers = ask_boards(session, &[board], service, &wanted).await.unwrap_or_default();
+    answers.iter().any(|(_, held)| !held.parts.is_empty())
+}
+
 /// Stores the revision of an accepted order, unless it is the current one. `digest` is that of the order.
 pub(super) async fn record(
     session: &Session,

@@ -1,12 +1,12 @@
 //! A mounted folder whose volume keeps no data, so that each new archive replaces it.
 
-use hedgerow_core::interface::io::NodeView;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::service::containers::Seed;
 
 use super::{Edits, Mounted};
 use crate::orders::listing::Listing;
-use crate::orders::{Error, Result};
+use crate::orders::{Error, Result, history};
 use crate::remote::states::on_thread;
 
 impl Edits<'_> {
@@ -37,11 +37,16 @@ impl Edits<'_> {
         Ok(it.listing)
     }
 
-    /// Whether a further instance could still fetch this archive.
+    /// Whether a further instance could still fetch this archive. Only its packer is asked for it.
     async fn is_available(&self, seed: &Seed) -> Result<bool> {
         let boards = self.session.board.status().await?.nodes;
-        let is_packer = |board: &&NodeView| Some(board.node) == seed.packer;
-        Ok(boards.iter().find(is_packer).is_some_and(|it| it.board_state() == BoardState::Up))
+        let is_up = |packer: &NodeId| {
+            boards
+                .iter()
+                .any(|board| board.node == *packer && board.board_state() == BoardState::Up)
+        };
+        let Some(packer) = seed.packer.filter(is_up) else { return Ok(false) };
+        Ok(history::has_archive(self.session, packer, self.service, &seed.digest).await)
     }
 
     /// As [`Self::explain_edits`], for a folder that the order brings as a whole.
