@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::compose::{self, BUILDS};
 use super::images::ENGINES;
 use super::preview::UNREAD;
-use super::{Error, Progress, Result, Run, Session, images, left_behind};
+use super::{Error, Progress, Result, Run, Session, history, images, left_behind};
 
 /// The file in the data folder with the output of the last build.
 const LOG: &str = "build.log";
@@ -138,7 +138,11 @@ async fn pull(
 /// # Errors
 /// The image cannot be built.
 pub(super) async fn build_ahead(session: &Session, service: &str, build: &Build) -> Result<bool> {
-    let current = left_behind::containers_of(session, service).await?.unwrap_or_default();
+    // If no board answers, this fails: the record must name the present image.
+    let current = match session.find(service).await? {
+        Some(_) => history::present(session, service).await?.spec.containers().unwrap_or_default(),
+        None => Containers::default(),
+    };
     let engine = engine().await.map_err(|why| no_engine(build, &why))?;
     let built = build_image(session, engine, build).await?;
 

@@ -77,23 +77,31 @@ pub(super) async fn add(
 /// Gives each named volume the import that it has in the `current` order, unless this order has another one.
 ///
 /// The volume may still lack its files, because the first start has failed. And an order without the import would be
-/// another version.
-pub(super) fn keep(containers: &mut Containers, current: Option<&Revision>, written: &Written) {
+/// another version. Returns those volumes.
+pub(super) fn keep(
+    containers: &mut Containers,
+    current: Option<&Revision>,
+    written: &Written,
+) -> Vec<String> {
     // Without its files, a revision does not tell which of its imports are mounted paths.
     let Some(current) = current.filter(|it| !it.is_revoked && !it.written.files.is_empty()) else {
-        return;
+        return Vec::new();
     };
-    let old = current.spec.containers().unwrap_or_default();
+    let (old, mut kept) = (current.spec.containers().unwrap_or_default(), Vec::new());
     for volume in volumes_of(containers) {
         let is_mounted_path = current.written.imports.contains_key(&volume)
             || written.missing.contains_key(&volume)
             || old.seeds.contains_key(&key_of(&volume));
         // With an import, a read-only volume that becomes writable would be filled again.
         let is_alike = old.can_write(&volume) == containers.can_write(&volume);
-        if let Some(seed) = old.seeds.get(&volume).filter(|_| !is_mounted_path && is_alike) {
-            containers.seeds.entry(volume).or_insert_with(|| seed.clone());
+        if let Some(seed) = old.seeds.get(&volume).filter(|_| !is_mounted_path && is_alike)
+            && !containers.seeds.contains_key(&volume)
+        {
+            containers.seeds.insert(volume.clone(), seed.clone());
+            kept.push(volume);
         }
     }
+    kept
 }
 
 /// Explains how to get the files that a job writes into a mounted folder. They never appear in that folder by themselves.

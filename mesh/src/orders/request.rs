@@ -45,6 +45,8 @@ pub struct Run {
     pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
     pub(crate) is_release: bool,
+    /// Whether `compose down -v` has dropped the data of the project.
+    pub(super) is_emptied: bool,
     /// Whether to remove the trial that a `pull` has added, even if nothing else changes.
     pub(super) drops_trial: bool,
 }
@@ -148,6 +150,7 @@ impl Run {
             stopped: BTreeSet::new(),
             options: Vec::new(),
             is_release: false,
+            is_emptied: false,
             drops_trial: false,
         }
     }

@@ -245,7 +245,9 @@ impl Deployment {
         let is_new_project = self.present.as_ref().is_some_and(|it| it.containers.is_empty());
         for (key, name) in self.stack.docker_names.iter().filter(|(key, _)| self.is_new(key)) {
             // A new project gets a question or a warning about the data that Docker has.
-            let may_adopt = is_new_project && imports::docker::data_of(name).is_some();
+            let may_adopt = is_new_project
+                && imports::docker::is_wanted(run)
+                && imports::docker::data_of(name).is_some();
             if !may_adopt && resolved.external_volumes.contains(key) && !is_imported(key) {
                 session.warn(&format!("the external volume `{key}` begins empty"));
             }

@@ -29,6 +29,7 @@ impl Orders {
         if !is_chosen && self.session.record_path(service, EMPTIED).exists() {
             // The record may be stale, so the user learns of the data.
             run.resume = Resume::Warn;
+            run.is_emptied = true;
         }
         let started = self.run(run).await;
         if matches!(started, Ok(_) | Err(Error::NotRunning { .. } | Error::Reverted { .. })) {

@@ -8,13 +8,14 @@ use hedgerow_core::service::containers::Containers;
 use hedgerow_core::words::shell::quote;
 
 use crate::orders::specs::volumes_of;
-use crate::orders::{Error, Result, Run, Session};
+use crate::orders::{Error, Result, Resume, Run, Session};
 
 /// Where Docker keeps its named volumes by default.
 const VOLUMES: &str = "/var/lib/docker/volumes";
 /// The folder of a volume with its files.
 const DATA: &str = "_data";
-const STOP_FIRST: &str = "stop the containers with `docker compose stop`";
+/// A container that is only stopped may start again with the next boot, beside the copy.
+const STOP_FIRST: &str = "remove the containers with `docker compose down` (without -v)";
 
 /// A volume of the project for which Docker has files.
 struct Found {
@@ -32,7 +33,7 @@ pub(in crate::orders) fn choose(
     files: &Files,
     containers: &Containers,
 ) -> Result<Vec<String>> {
-    if !Path::new(VOLUMES).exists() {
+    if !is_wanted(run) || !Path::new(VOLUMES).exists() {
         return Ok(Vec::new());
     }
     let project = files.resolve(&|name| run.variable(name))?;
@@ -68,6 +69,11 @@ pub(in crate::orders) fn choose(
         session.note(&format!("The volume {volume} begins with a copy of {}.", path.display()));
     }
     Ok(found.iter().map(Found::import).collect())
+}
+
+/// Docker keeps its originals, so a user who asks for empty volumes must not get the data of long ago.
+pub(in crate::orders) fn is_wanted(run: &Run) -> bool {
+    !run.is_emptied && !matches!(run.resume, Resume::Fresh)
 }
 
 /// Warns if `--import` names a volume of Docker that is in use.

@@ -152,6 +152,21 @@ pub(in crate::orders) async fn choose(
     Ok(uploaded)
 }
 
+/// Refuses further instances if one of the `kept` volumes is a large read-only import, which only the first one has.
+pub(in crate::orders) fn check_kept(
+    session: &Session,
+    spec: &ServiceSpec,
+    all: &Containers,
+    kept: &[String],
+) -> Result<()> {
+    let is_large = |it: &&String| !all.can_write(it) && all.seeds.get(*it).is_some_and(is_streamed);
+    let Some(volume) = kept.iter().find(is_large).filter(|_| has_further(spec)) else {
+        return Ok(());
+    };
+    let why = format!("the volume `{volume}` is a large import: {ONE_INSTANCE}");
+    session.refuse(Error::refused("too-large", why))
+}
+
 /// Why a new service cannot get this volume with its first state.
 fn obstacle(spec: &ServiceSpec, all: &Containers, volume: &str) -> Option<&'static str> {
     if spec.later.log.is_none() {

@@ -94,7 +94,13 @@ impl<'a> Order<'a> {
 
         let state = session.find(&spec.name).await?.map(|it| it.service_state());
         if state.is_some_and(|state| state != ServiceState::Removing) {
-            imports::keep(&mut all, draft.history.current(), &draft.written);
+            let kept = imports::keep(&mut all, draft.history.current(), &draft.written);
+            // Only of a read-only volume does each new instance need the import.
+            if kept.iter().any(|volume| !all.can_write(volume)) {
+                large::check_kept(session, spec, &all, &kept)?;
+                set_containers(spec, &all)?;
+                return history::find_packers(session, spec, &draft.history).await;
+            }
         } else if resumed.is_empty() {
             let adopted = imports::docker::choose(session, run, &files, &all)?;
             imports::add(session, &mut all, &[], &adopted, Some(large)).await?;

@@ -19,6 +19,7 @@ fn a_new_project_adopts_the_volumes_of_docker_after_one_question() {
     let lib = temp_dir();
     let (volumes, enter) = (lib.path().join("docker/volumes"), lib.path().join("enter"));
     write_file(&volumes.join("shop_db/_data/rows"), "rows of docker\n");
+    write_file(&volumes.join("other_db/_data/rows"), "other rows\n");
     write_file(&volumes.join("pictures/_data/cat"), "cat\n");
     write_file(&volumes.join("shop_media/_data/cat"), "another volume\n");
     let mount = format!("mount --bind {} /var/lib && exec \"$@\"", lib.path().display());
@@ -59,14 +60,20 @@ fn a_new_project_adopts_the_volumes_of_docker_after_one_question() {
     assert!(resumed.code == Some(0) && !words(&resumed).contains("Docker"), "{resumed:?}");
     assert_eq!(data(), "newer\ncat\n");
 
-    // This start fails before the volumes are filled, so the next order must still have the imports.
+    // So is the wish for empty volumes.
     shop.ok("compose down -v");
+    let emptied = agreeing("$0 compose up -d");
+    assert!(emptied.code == Some(0) && !words(&emptied).contains("Docker"), "{emptied:?}");
+    assert_eq!(shop.ok("compose exec -T db ls /db"), "");
+    shop.ok("rm shop");
+
+    // This start fails before the volumes are filled, so the next order must still have the imports.
     write("devices: [/dev/missing]");
-    let failed = agreeing("$0 compose up -d");
+    let failed = agreeing("$0 compose -p other up -d");
     assert_eq!((failed.code, words(&failed).matches("[Y/n]").count()), (Some(1), 1), "{failed:?}");
     write("");
-    assert_eq!(scripted("up -d").code, Some(0));
-    assert_eq!(data(), "rows of docker\ncat\n");
+    assert_eq!(scripted("-p other up -d").code, Some(0));
+    assert_eq!(shop.ok("compose -p other exec -T db cat /db/rows /media/cat"), "other rows\ncat\n");
 }
 
 #[test]

@@ -118,19 +118,22 @@ fn a_command_that_waits_names_the_container_that_is_not_healthy() {
     let container = format!("image: '{IMAGE}', command: sleep 1000, stop_signal: SIGKILL");
     let write = |flag: &str| {
         let file = format!(
-            "services:\n  db: {{{container}, healthcheck: {{test: [CMD, ls, {flag}], interval: 1s, retries: 200}}}}\n  \
+            "services:\n  db: {{{container}, volumes: ['../flags:/flags:ro'], \
+             healthcheck: {{test: [CMD, ls, /flags/{flag}], interval: 1s, retries: 200}}}}\n  \
              web: {{{container}, depends_on: {{db: {{condition: service_healthy}}}}}}"
         );
         fs::write(shop.folder.join("compose.yaml"), file).unwrap();
     };
 
+    write_file(&shop.home.dir.path().join("flags/other"), "");
+
     // The container becomes healthy only when the command has named it: at the first start, and during a trial.
-    for (flag, options) in [("/tmp/first", ""), ("/tmp/second", "--update move")] {
+    for (flag, options) in [("first", "--local ../flags"), ("second", "--update move")] {
         write(flag);
         let outcome = shop.shell(&format!(
             ": >said; $0 compose up -d {options} 2>said & \
              until grep -q 'db has not passed its health check yet' said; do kill -0 $! || break; sleep 0.2; done; \
-             $0 compose exec -T db touch {flag}; wait $!; code=$?; cat said; exit $code"
+             touch ../flags/{flag}; wait $!; code=$?; cat said; exit $code"
         ));
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
         assert_contains(&outcome.out, &["Waiting for shop: db has not passed"]);
