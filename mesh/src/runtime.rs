@@ -341,7 +341,7 @@ impl Workloads {
                 return Ok(Exit::Stopped);
             }
             if thread.kept_for(version.digest, on_trial).is_none() {
-                thread.end_predecessor();
+                thread.retire_predecessor(on_trial);
             }
             let log = disks::before_start(stores, &mut job, missing)?;
             let (folder, guard) = (job.folder.clone(), log.guard());

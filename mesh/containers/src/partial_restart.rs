@@ -147,6 +147,10 @@ async fn stop_containers(link: &AgentLink, request: Request) -> io::Result<Names
     }
     keep_only(link, &all, &kept).await?;
 
+    // A container may have ended because a changed one has.
+    kept.retain(|name| group.states.borrow()[name].runs());
+    keep_only(link, &all, &kept).await?;
+
     // A failed trial drops all writes, so nobody may get an answer from any container (rule `trial-drops-no-promise`).
     if request.is_tried {
         kept = &kept - &link.router.connected(kept.iter())?;

@@ -71,7 +71,7 @@ impl Ports {
         let publisher = publish::start_for_containers(
             receiver,
             // A partial restart keeps the numbers of these ports, so clients may know them during a trial.
-            Arc::new(move |call, protocol| match agent_link.group.signs().is_judged() {
+            Arc::new(move |call, protocol| match agent_link.group.signs().is_judged_with_kept() {
                 true => Err(io::ErrorKind::ConnectionRefused.into()),
                 false => agent_link.open(call, protocol),
             }),

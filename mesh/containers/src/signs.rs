@@ -102,6 +102,11 @@ impl Signs {
         self.request.is_judged && !self.parts.borrow().is_empty()
     }
 
+    /// Whether this is the undecided trial of a partial restart.
+    pub(super) fn is_judged_with_kept(&self) -> bool {
+        self.is_judged() && !self.kept.is_empty()
+    }
+
     pub(super) fn record_crash(&self, container: &str, how: String) {
         self.checked.send_if_modified(|checked| checked.remove(container));
         self.parts.send_modify(|parts| {
@@ -154,6 +159,13 @@ async fn report(group: &Group) {
             for (position, planned) in plan.containers.iter().enumerate() {
                 if let Some(part) = parts.get_mut(&planned.container.name) {
                     part.sign = sign(group, planned, position == 0);
+                    // A kept container may have failed for good before these signs existed.
+                    let name = &planned.container.name;
+                    if let State::Ended(code @ 1..) = group.states.borrow()[name]
+                        && signs.kept.contains(name)
+                    {
+                        part.crash.get_or_insert(format!("exit code {code}"));
+                    }
                 }
             }
         });

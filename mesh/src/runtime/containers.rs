@@ -66,7 +66,7 @@ impl Backend for Oci {
             drop(state);
             return Ok(self.adopt(thread, &config, handle));
         }
-        thread.end_predecessor();
+        thread.retire_predecessor(run.is_judged);
 
         let mut fallback = None;
         // A drill works on a copy.

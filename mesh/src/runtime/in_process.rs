@@ -257,7 +257,7 @@ impl Watch<'_> {
                 Order::Freeze(answer) => drop(answer.try_send(Err(FreezeError::NoProcess))),
                 Order::Thaw | Order::Finish => self.live.resume(),
                 // Only a run under a shim gets these.
-                Order::Park(_) | Order::Yield(_) => {}
+                Order::Park(_) | Order::Yield(_) | Order::Retire => {}
                 Order::Stop => {
                     self.live.resume();
                     ending.end(now + grace, Exit::Stopped);

@@ -38,13 +38,16 @@ impl Workloads {
 
         self.workers.mark_thawed(instance);
         worker.send(Order::Finish);
+        worker.shared.is_ending_in_part.store(true, Ordering::Release);
         let workers = self.workers();
         let stop = move || {
             // The instance may end and start again meanwhile.
             let runs = || {
                 workers.of(&job.instance).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared))
             };
-            worker.send(match backend.stop_changed(&job, &files, is_tried, &runs) {
+            let kept = backend.stop_changed(&job, &files, is_tried, &runs);
+            worker.shared.is_ending_in_part.fetch_and(kept.is_some(), Ordering::AcqRel);
+            worker.send(match kept {
                 Some(kept) => Order::Park(Parked::new(digest, is_tried, kept)),
                 None => Order::Stop,
             });

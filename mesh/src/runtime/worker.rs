@@ -126,7 +126,11 @@ impl Thread {
                 Order::Freeze(answer) => {
                     let _ = answer.try_send(Err(FreezeError::BeingStarted));
                 }
-                Order::Thaw | Order::Finish | Order::Yield(_) | Order::Commit { .. } => {}
+                Order::Thaw
+                | Order::Finish
+                | Order::Yield(_)
+                | Order::Retire
+                | Order::Commit { .. } => {}
             }
         }
         stopped
@@ -178,7 +182,7 @@ impl Thread {
                 Ok(Some(Message::Reply { id, reply })) => {
                     match state.parking.take_if(|(call, _)| *call == id) {
                         Some((_, parked)) if reply == Reply::Ok && !state.pause.is_paused() => {
-                            return self.stay_parked(handle, parked);
+                            return self.stay_parked(handle, parked, &mut state);
                         }
                         Some(_) => drop(state.stop(handle.connection())),
                         None => self.on_reply(&mut handle, &mut state, id, &reply),
@@ -250,7 +254,7 @@ impl Thread {
                     }
                     state.parking = Some((connection.send(Request::Freeze)?, parked));
                 }
-                Order::Park(_) | Order::Yield(_) => {}
+                Order::Park(_) | Order::Yield(_) | Order::Retire => {}
                 Order::Kill => state.kill(connection)?,
                 Order::Fail(exit) => {
                     state.failure = Some(exit);

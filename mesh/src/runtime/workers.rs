@@ -93,6 +93,8 @@ pub(super) struct Shared {
     pub(super) files: OnceLock<Files>,
     /// Whether the node has asked this run to end.
     pub(super) is_ending: AtomicBool,
+    /// Whether this run is being stopped only in part, for its next version.
+    pub(super) is_ending_in_part: AtomicBool,
     /// Set when the node counts this run as ended, while its processes wait for the next version.
     pub(super) parked: OnceLock<Parked>,
     /// The parked run before this one, until this one has taken its processes or has ended them.
@@ -123,6 +125,8 @@ pub(super) enum Order {
     Park(Parked),
     /// Give the shim of a parked run to the next run.
     Yield(sync::SyncSender<Handle>),
+    /// Let the processes of a parked run end by themselves. The next run has begun, so the node expects writes.
+    Retire,
     /// Kill the service.
     Kill,
     /// Kill the service, because it does not work, and report this exit.
@@ -222,9 +226,19 @@ impl Workers {
     /// Gives each parked run the lease of its next start, or ends it if none is to come. Call it after each round of inputs.
     pub(crate) fn follow_parked(&self, node: &Node) {
         for (instance, worker) in self.all().iter() {
-            let Some(parked) = worker.shared.parked.get() else { continue };
-            match node.lease_until_next_start(instance).filter(|(epoch, _)| *epoch == worker.epoch)
-            {
+            let Shared { parked, is_ending_in_part, .. } = &*worker.shared;
+            let lease = || {
+                node.lease_until_next_start(instance).filter(|(epoch, _)| *epoch == worker.epoch)
+            };
+            let Some(parked) = parked.get() else {
+                // The node sends no second stop at a shutdown. The other containers must get their stop signal, too.
+                if is_ending_in_part.load(Ordering::Acquire) && lease().is_none() {
+                    is_ending_in_part.store(false, Ordering::Release);
+                    worker.send(Order::Stop);
+                }
+                continue;
+            };
+            match lease() {
                 Some((_, until)) if until.0 <= worker.shared.until.load(Ordering::Relaxed) => {}
                 Some((_, until)) => worker.extend(until),
                 None => parked.abandon(worker),

@@ -391,6 +391,8 @@ impl Entry {
         if holder.rename(own, into, name).is_err() {
             into.remove_tree(PART)?;
             copy(&holder, &[own.into()], &into.make_folders(PART, PRIVATE)?)?;
+            // If `into` is the mount of a file server, the copy has only reached that server, which writes to this disk.
+            rustix::fs::syncfs(holder.open_itself()?)?;
             into.rename(Path::new(PART).join(own), into, name)?;
             into.remove_tree(PART)?;
         }

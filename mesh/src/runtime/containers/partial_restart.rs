@@ -8,14 +8,15 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use hedgerow_containers::partial_restart::{self, Names};
 use hedgerow_containers::plan::{FOLDER, Plan, Planned};
 use hedgerow_containers::reports::Reports;
 use hedgerow_copies::folder::links;
 use hedgerow_core::base::id::Digest16;
-use hedgerow_core::service::containers::{Container, Containers, RESTARTS_WITH};
-use hedgerow_core::service::spec::{Commit, ServiceSpec};
+use hedgerow_core::service::containers::{Container, Containers, RESTARTS_WITH, stop_grace};
+use hedgerow_core::service::spec::{Commit, Fsync, ServiceSpec};
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::{Files, Instance};
 use hedgerow_shim::wire::Request;
@@ -34,6 +35,12 @@ use crate::runtime::worker::Thread;
 const FINGERPRINT: &str = "fingerprint.json";
 /// Enough for the volumes of any order.
 const FINGERPRINT_BYTES_MAX: u64 = 1 << 20;
+/// The time beyond their grace periods in which the changed containers must have ended.
+const STOP_MARGIN: Duration = Duration::from_secs(5);
+/// The label by which a file says whether a container [saves its data when it stops](saves_on_stop).
+const SAVES_ON_STOP: &str = "hedgerow.saves_on_stop";
+/// With their usual settings, these programs do so.
+const SAVING_ON_STOP: [&str; 5] = ["dragonfly", "keydb", "mosquitto", "redis", "valkey"];
 
 /// What the plan does not tell about the version that runs. A supervisor of an earlier release has none.
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,19 +92,22 @@ impl Oci {
     ) -> Option<Kept> {
         let instance = job.instance.to_string();
         let stop = || -> Result<Kept, Box<dyn Error>> {
-            let changed = self.changed_containers(job, is_tried)?;
+            let plan = Plan::load(&job.folder)?;
+            let changed = self.changed_containers(job, &plan, is_tried)?;
+            let grace = stop_grace(plan.containers.iter().map(|it| &it.container));
+            let deadline = Instant::now() + grace + STOP_MARGIN;
             // This is no version any more, so an agent that finds it restarts the whole service.
             runs()
                 .then(|| Instance::change_spec(files, Digest16([0; 16]).to_string()))
                 .transpose()?;
-            while runs() {
+            while runs() && Instant::now() < deadline {
                 if let Some(kept) =
                     partial_restart::stop((&job.folder, &instance), &changed, is_tried)?
                 {
                     return Ok(kept);
                 }
             }
-            Err("it has ended".into())
+            Err("it has ended, or its changed containers do not".into())
         };
         stop()
             .inspect_err(|why| tracing::info!("service {instance} restarts as a whole: {why}"))
@@ -105,8 +115,13 @@ impl Oci {
     }
 
     /// The containers that `job` must start again. An error: all must.
-    fn changed_containers(&self, job: &Job, is_tried: bool) -> Result<Names, Box<dyn Error>> {
-        let (all, plan) = (containers_of(job)?, Plan::load(&job.folder)?);
+    fn changed_containers(
+        &self,
+        job: &Job,
+        plan: &Plan,
+        is_tried: bool,
+    ) -> Result<Names, Box<dyn Error>> {
+        let all = containers_of(job)?;
         let old = Fingerprint::load(&job.folder).ok_or("an earlier release has started it")?;
         let (new, planned) = (Fingerprint::of(job, &all), self.images.planned(&all, job)?);
         let pairs = || plan.containers.iter().zip(&planned);
@@ -115,14 +130,16 @@ impl Oci {
                 "its containers, volumes, networks, ports or common settings have changed".into()
             );
         }
-        check_kind(job, &plan, is_tried)?;
+        check_kind(job, plan, is_tried)?;
 
         let has_new_files = |volume: &String| old.volumes.get(volume) != new.volumes.get(volume);
         let is_changed = |(old, new): &(&Planned, &Planned)| {
-            old.container != new.container || new.volumes().iter().any(has_new_files)
+            old.container != new.container
+                || new.volumes().iter().any(has_new_files)
+                || is_tried && saves_on_stop(new)
         };
         let changed = pairs().filter(is_changed).map(|(_, new)| new.container.name.clone());
-        Ok(with_dependents(&all, changed.collect()))
+        Ok(with_dependents(&all, changed.collect(), is_tried))
     }
 
     /// Starts a version with the containers that its predecessor has kept. None: there are none, or they must end.
@@ -168,6 +185,9 @@ fn check_kind(job: &Job, plan: &Plan, is_tried: bool) -> Result<(), &'static str
     } else if !plan.is_without_data() && !links::is_served(&job.folder) {
         // The snapshot for the way back could miss the pages that a frozen process has mapped.
         Err("it runs without the write log")
+    } else if !is_tried && job.spec.later.log == Some(Fsync::Strict) {
+        // The agent writes through the file server, and would wait for a standby while all containers are frozen.
+        Err("its fsyncs may wait for a standby without a limit")
     } else if is_tried && has_open_port {
         Err("its trial must keep clients away from ports of the board")
     } else {
@@ -175,14 +195,30 @@ fn check_kind(job: &Job, plan: &Plan, is_tried: bool) -> Result<(), &'static str
     }
 }
 
+/// Whether a container has recent data only in its memory, and writes it when it stops. A failed trial is like a power cut for a
+/// kept container, so such a one must stop before the snapshot.
+fn saves_on_stop(planned: &Planned) -> bool {
+    let Planned { container, image, .. } = planned;
+    if let Some(value) = container.options().labels.get(SAVES_ON_STOP) {
+        return value != "false";
+    }
+    let own = container.entrypoint.iter().chain(&container.command);
+    let programs = own.chain([&image.entrypoint, &image.command]).filter_map(|words| words.first());
+    let mut names = programs.chain([&container.image.name]).filter_map(|it| it.rsplit('/').next());
+    !planned.volumes().is_empty()
+        && names.any(|name| SAVING_ON_STOP.iter().any(|it| name.contains(it)))
+}
+
 /// Adds the containers that restart with a changed one, as with Docker: those in its network namespace, and those whose
-/// `depends_on` has `restart: true`.
-fn with_dependents(all: &Containers, mut changed: Names) -> Names {
+/// `depends_on` has `restart: true`. In a trial any `depends_on` counts, because a container that crashes without the changed one
+/// would fail the trial.
+fn with_dependents(all: &Containers, mut changed: Names, is_tried: bool) -> Names {
     loop {
         let follows = |container: &&Container| {
             let options = container.options();
             let listed = options.labels.get(RESTARTS_WITH).into_iter().flat_map(|it| it.split(','));
-            let mut leaders = listed.chain(options.network_of.as_deref());
+            let first = container.after.iter().filter(|_| is_tried).map(|it| &*it.container);
+            let mut leaders = listed.chain(options.network_of.as_deref()).chain(first);
             !changed.contains(&container.name) && leaders.any(|it| changed.contains(it))
         };
         let Some(next) = all.containers.iter().find(follows) else { return changed };

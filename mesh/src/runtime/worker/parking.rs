@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! old run:  Park ─▶ freezes ─▶ reports `Ended` ─▶ parked ─┬─▶ Yield: the next run gets the shim, and thaws it
+//!                                                         ├─▶ Retire: the next run begins anew, and they get their stop signal
 //!                                                         └─▶ anything else: killed
 //! ```
 //!
@@ -18,9 +19,9 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Files;
-use hedgerow_shim::wire::{Message, Notice, Request};
+use hedgerow_shim::wire::{Message, Notice};
 
-use super::Thread;
+use super::{ShimState, Thread};
 use crate::runtime::backend::Kept;
 use crate::runtime::workers::{Order, Worker, locked};
 
@@ -52,16 +53,20 @@ impl Parked {
 
 impl Thread {
     /// Reports the end of this run, whose service is frozen. Returns when the next run has its shim, or when it is dead.
-    pub(super) fn stay_parked(&self, mut handle: Handle, parked: Parked) -> Exit {
+    pub(super) fn stay_parked(
+        &self,
+        mut handle: Handle,
+        parked: Parked,
+        state: &mut ShimState,
+    ) -> Exit {
         let parked = self.shared.parked.get_or_init(|| parked);
         self.shared.launched.store(false, Ordering::Release);
         self.report(Report::Ended { epoch: self.epoch, exit: Exit::Stopped });
 
-        let mut is_killed = false;
         loop {
             // If the shim is gone, its connection says so below.
             let _ = self.send_lease(handle.connection());
-            let order = if is_killed { None } else { self.orders.try_recv().ok() };
+            let order = if state.is_ending { None } else { self.orders.try_recv().ok() };
             let must_end = match order {
                 Some(Order::Yield(next)) => {
                     parked.has_yielded.store(true, Ordering::Release);
@@ -69,6 +74,7 @@ impl Thread {
                     let _ = next.try_send(handle);
                     return Exit::Stopped;
                 }
+                Some(Order::Retire) => state.stop(handle.connection()).is_err(),
                 Some(Order::Stop | Order::Kill | Order::Fail(_)) => true,
                 Some(Order::Freeze(answer)) => {
                     let _ = answer.try_send(Err(FreezeError::BeingStarted));
@@ -86,9 +92,8 @@ impl Thread {
                 },
             };
             if must_end {
-                is_killed = true;
                 parked.is_abandoned.store(true, Ordering::Release);
-                let _ = handle.connection().send(Request::Kill);
+                let _ = state.kill(handle.connection());
             }
         }
     }
@@ -123,11 +128,27 @@ impl Thread {
 
     /// Takes the shim of the parked run. None: there is no such run, or its processes are dead now. Blocks.
     pub(in crate::runtime) fn take_predecessor(&self) -> Option<Handle> {
-        let worker = locked(&self.shared.predecessor).take()?;
+        // It gets the extensions of the lease until then.
+        let worker = locked(&self.shared.predecessor).clone()?;
         let (sender, shim) = sync_channel(1);
         worker.send(Order::Yield(sender));
         // Without an answer, the order is dropped when that thread ends.
-        shim.recv().ok()
+        let handle = shim.recv().ok();
+        *locked(&self.shared.predecessor) = None;
+        handle
+    }
+
+    /// Ends a parked run before a start that begins anew. Its containers may save their data, unless a trial or another epoch
+    /// has fixed the data of this start. Blocks.
+    pub(in crate::runtime) fn retire_predecessor(&self, is_tried: bool) {
+        let worker = locked(&self.shared.predecessor).clone();
+        if let Some(worker) = worker.filter(|it| it.epoch == self.epoch && !is_tried)
+            && let Some(parked) = worker.shared.parked.get()
+            && !parked.is_abandoned.swap(true, Ordering::AcqRel)
+        {
+            worker.send(Order::Retire);
+        }
+        self.end_predecessor();
     }
 
     /// Kills the processes of a parked run, and waits until they are dead.

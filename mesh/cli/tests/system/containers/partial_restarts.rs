@@ -21,11 +21,13 @@ services:
     <<: *all
     command: sh -c 'echo db >> /data/starts; exec httpd -f -h /data'
     ports: ["8080:80"]
+    labels: { hedgerow.saves_on_stop: "false" }
   web:
     <<: *all
     image: 127.0.0.1:5000/mosquitto:TAG
     command: sh -c 'echo web >> /data/starts; echo $$V $$(cat /site.conf /conf/a) > /data/web; SCRIPT; exec httpd -f'
     environment: { V: VALUE }
+    expose: [80]
     volumes: ["data:/data", "./site.conf:/site.conf:ro", "./conf:/conf"]
     depends_on: [db]
   OTHERS
@@ -36,6 +38,20 @@ const DEPENDENTS: &str = r#"
   proxy: { <<: *all, environment: { NAME: proxy }, depends_on: [web] }
   side: { <<: *all, environment: { NAME: side }, network_mode: "service:web" }
   worker: { <<: *all, environment: { NAME: worker }, depends_on: { web: { condition: service_started, restart: true } } }
+"#;
+
+/// `cache` saves only when it stops, and has the image of a program that does so. `client` ends without `web`.
+const FRAGILE: &str = r#"
+  cache:
+    <<: *all
+    command: sh -c 'trap "echo saved > /data/cache; exit" TERM; echo cache >> /data/starts; sleep 900 & wait'
+    stop_signal: SIGTERM
+    healthcheck: { test: "true", interval: 1s }
+  client:
+    <<: *all
+    command: sh -c 'echo client >> /data/starts; httpd; while wget -qO- web/etc/passwd > /dev/null; do sleep 0.1; done; exit 1'
+    labels: { hedgerow.saves_on_stop: "false" }
+    depends_on: { web: { condition: service_started } }
 "#;
 
 const IN_PLACE: &[&str] = &["--update", "move"];
@@ -104,7 +120,11 @@ fn a_variable_or_an_edited_file_restarts_only_its_container_and_those_that_follo
     // The standby has the edits, and each fsync of the database since then.
     in_db(&home, "echo third | busybox dd of=/data/rows conv=fsync");
     let standby = home.kill_active();
-    until("the standby has the rows", || home.page(standby, "rows") == "third\n");
+    home.until(standby, "it runs on the standby", |it| {
+        it["state"] == "running" && it["active"] == format!("pi-{standby}")
+    });
+    until("it answers", || !home.page(standby, "rows").is_empty());
+    assert_eq!(home.page(standby, "rows"), "third\n", "{}", home.boards[standby].log());
     until("all have started there", || home.page(standby, "starts").matches("web").count() == 5);
     until("it has the edits", || home.page(standby, "web") == "one edited-b\n");
 }
@@ -136,6 +156,27 @@ fn a_new_image_is_tried_beside_the_running_database_and_a_failure_returns_all_da
     until("the standby has the rows", || home.page(standby, "rows") == "later\n");
 }
 
+#[test]
+fn a_trial_restarts_what_saves_only_at_its_end_and_what_needs_the_changed_container() {
+    let Some(home) = Home::with_one_board("wan").map(with_files) else { return };
+    let file = |value, script| {
+        shop(value, "2", script).replace("volumes: { data", &format!("{FRAGILE}volumes: {{ data"))
+    };
+    home.try_run("compose.yaml", &file("one", "true"), &[]).json();
+    expect(&home, "one site-a", &[("db", 1), ("cache", 1)]);
+
+    home.try_run("compose.yaml", &file("two", "exit 3"), IN_PLACE).fails_with(
+        1,
+        "reverted",
+        "web has crashed",
+    );
+    expect(&home, "one site-a", &[("db", 2), ("cache", 2)]);
+    assert_eq!(home.page(0, "cache"), "saved\n");
+
+    home.try_run("compose.yaml", &file("three", "sleep 3"), IN_PLACE).json();
+    expect(&home, "three site-a", &[("db", 2), ("cache", 3)]);
+}
+
 /// Connects, and sends its request only when the file `ask` exists. It writes what it gets to the file `answer`.
 const LATE_CLIENT: &str = r#"
 import os, socket, sys, time
@@ -160,8 +201,7 @@ fn no_client_reaches_a_kept_container_during_a_trial() {
 
     // Calls `ask` while the version `value` is on trial, and lets that pass.
     let during_trial = |value: &str, ask: &dyn Fn()| {
-        let file = shop(value, "2", "until [ -e /data/$$V ]; do sleep 0.1; done")
-            .replace("depends_on: [db]", "depends_on: [db]\n    expose: [80]");
+        let file = shop(value, "2", "until [ -e /data/$$V ]; do sleep 0.1; done");
         thread::scope(|scope| {
             let run = scope.spawn(|| home.try_run("compose.yaml", &file, IN_PLACE));
             until("it is on trial", || {
@@ -204,8 +244,10 @@ fn a_new_agent_adopts_the_result_and_ends_a_half_done_restart() {
     // This `web` ends only when the test lets it.
     let slow = |value| {
         let script = r#"httpd; trap "touch /data/ends; until [ -e /data/end ]; do sleep 0.1; done; exit" TERM; sleep 900 & wait"#;
-        shop(value, "2", script)
-            .replace("depends_on: [db]", "stop_signal: SIGTERM\n    stop_grace_period: 5m")
+        shop(value, "2", script).replace(
+            "depends_on: [db]",
+            "depends_on: [db]\n    stop_signal: SIGTERM\n    stop_grace_period: 5m",
+        )
     };
     let restart_agent = |home: &mut Home| {
         home.boards[0].crash();
