@@ -127,7 +127,10 @@ pub fn in_use(service: &Path, mark: &EpochMarker) -> Result<PathBuf, FolderError
     if let Some(why) = found.was_covered() {
         return Err(FolderError::Missing(why));
     }
-    found.keep()?;
+    // The mount of a file server is no disk, so no later start may wait for it.
+    if !links::is_served(service) {
+        found.keep()?;
+    }
     Ok(found.real)
 }
 
