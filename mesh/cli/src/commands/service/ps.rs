@@ -96,7 +96,7 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
                 let table = if wanted.is_empty() && context.verbose == 0 {
                     let problems = status.problems.as_deref().unwrap_or_default();
                     Overview { published, problems, details, followers, is_only_board }
-                        .table(instances)
+                        .table(instances, text::screen_width())
                 } else {
                     detailed(instances, published, (details, followers), is_only_board)
                 };

@@ -12,8 +12,8 @@ use crate::base::output::{active, loss, readiness, wants_no_standby};
 use crate::base::text::{Table, wrap};
 use crate::operations::service::addresses::short_ports;
 
-/// Ports beyond this width are only counted, so that the line fits the screen.
-const PORTS_WIDTH_MAX: usize = 14;
+const HEADINGS: [&str; 6] = ["INSTANCE", "STATE", "ACTIVE", "STANDBY", "PORTS", "PROTECTION"];
+const PORTS_COLUMN: usize = 4;
 /// A restart gets a line of its own for this long.
 const RECENT_RESTART_MS: u64 = 3_600_000;
 /// The indentation of the further lines of a note.
@@ -31,18 +31,31 @@ pub(super) struct Overview<'a> {
 }
 
 impl Overview<'_> {
-    pub(super) fn table(&self, instances: &[InstanceView]) -> Table {
-        let mut table =
-            Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "PORTS", "PROTECTION"]);
-        for instance in instances {
-            table.row(vec![
+    /// The table for a screen of this width.
+    pub(super) fn table(&self, instances: &[InstanceView], screen: usize) -> Table {
+        let cells = |instance: &InstanceView| {
+            vec![
                 instance.instance.clone(),
                 instance.state.to_owned(),
                 active(instance).to_owned(),
                 instance.standby.clone().unwrap_or_else(|| "-".to_owned()),
-                ports(short_ports(instance, self.published)),
+                String::new(),
                 self.protection(instance).to_owned(),
-            ]);
+            ]
+        };
+        let rows: Vec<Vec<String>> = instances.iter().map(cells).collect();
+
+        // The ports get the width that the other columns and their gaps leave, so that no row needs a second line.
+        let width = |column: usize| {
+            rows.iter().map(|row| row[column].len()).fold(HEADINGS[column].len(), usize::max) + 2
+        };
+        let others = (0..HEADINGS.len()).filter(|column| *column != PORTS_COLUMN);
+        let ports_width = screen.saturating_sub(others.map(width).sum());
+
+        let mut table = Table::new(&HEADINGS);
+        for (instance, mut row) in instances.iter().zip(rows) {
+            row[PORTS_COLUMN] = ports(&short_ports(instance, self.published), ports_width);
+            table.row(row);
 
             for note in self.notes(instance) {
                 // The table indents the first line, and the two spaces keep room for that.
@@ -107,18 +120,18 @@ impl Overview<'_> {
     }
 }
 
-/// `80, 443 +2`. The first port is shown whatever its width.
-fn ports(all: Vec<String>) -> String {
-    let mut rest = all.into_iter().peekable();
-    let mut text = rest.next().unwrap_or_else(|| "-".to_owned());
-    while let Some(port) = rest.next_if(|port| text.len() + 2 + port.len() <= PORTS_WIDTH_MAX) {
-        text.extend([", ", &port]);
+/// As many ports as fit into `width`, and the number of the others: `80, 443 +2`.
+fn ports(all: &[String], width: usize) -> String {
+    if all.is_empty() {
+        return "-".to_owned();
     }
 
-    match rest.count() {
-        0 => text,
-        more => format!("{text} +{more}"),
-    }
+    let with = |shown: usize| match all.len() - shown {
+        0 => all.join(", "),
+        more => format!("{} +{more}", all[..shown].join(", ")),
+    };
+    let fitting = (1..=all.len()).rev().map(with).find(|text| text.len() <= width);
+    fitting.unwrap_or_else(|| format!("+{}", all.len()))
 }
 
 fn is_healthy(it: &ContainerView) -> bool {
@@ -155,15 +168,29 @@ mod tests {
         let (details, followers) = (&BTreeMap::new(), &BTreeMap::new());
         let overview =
             Overview { published: &[], problems, details, followers, is_only_board: false };
-        let text = overview.table(&[instance]).render();
+        let text = overview.table(&[instance], WIDTH).render();
         assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
         text.lines().skip(1).map(str::to_owned).collect()
     }
 
     #[test]
     fn a_healthy_service_has_one_line_however_many_ports_it_has() {
-        let line = "shop      running  barn    shed     80, 443, 8080 +2  standby ready";
+        let line = "shop      running  barn    shed     80, 443, 8080, 8443, 9000  standby ready";
         assert_eq!(lines(healthy(), &[]), [line]);
+
+        let long = InstanceView {
+            instance: "home-assistant".to_owned(),
+            active: "raspberrypi-1".to_owned(),
+            standby: Some("raspberrypi-2".to_owned()),
+            ..healthy()
+        };
+        let floating = InstanceView { addresses: vec!["192.0.2.53/24".to_owned()], ..long.clone() };
+        for (instance, end) in
+            [(long, "  80, 443 +3  standby ready"), (floating, "  +5     standby ready")]
+        {
+            let lines = lines(instance, &[]);
+            assert!(lines.len() == 1 && lines[0].ends_with(end), "{lines:?}");
+        }
     }
 
     #[test]
