@@ -155,7 +155,8 @@ fn all_is_well(status: &Status) -> &'static str {
             "All is well. The mesh survives the death of any one board, but a service with `spare = 0` has no standby."
         }
         Some(true) => "All is well, and the mesh survives the death of any one board.",
-        _ => "All is well.",
+        Some(false) => "All is well now, but the death of one board could stop a service.",
+        None => "All is well.",
     }
 }
 
@@ -333,7 +334,7 @@ mod tests {
     fn all_is_not_well_while_a_standby_is_not_ready() {
         let mut status = status(&json!([]));
         status.seen.survives = Some(false);
-        assert!(text(&status, false).contains("All is well"), "no service has a standby");
+        assert!(text(&status, false).contains("could stop a service"), "no service has a standby");
         status.workloads[0].standby = Some("shed".into());
         assert!(text(&status, false).contains("is not protected"));
     }
