@@ -15,6 +15,7 @@ use hedgerow_containers::plan::{FOLDER, Plan, Planned};
 use hedgerow_containers::reports::Reports;
 use hedgerow_copies::folder::links;
 use hedgerow_core::base::id::Digest16;
+use hedgerow_core::interface::io::Found;
 use hedgerow_core::service::containers::{Container, Containers, RESTARTS_WITH, stop_grace};
 use hedgerow_core::service::spec::{Commit, Fsync, ServiceSpec};
 use hedgerow_shim::handle::Handle;
@@ -98,7 +99,7 @@ impl Oci {
             let deadline = Instant::now() + grace + STOP_MARGIN;
             // This is no version any more, so an agent that finds it restarts the whole service.
             runs()
-                .then(|| Instance::change_spec(files, Digest16([0; 16]).to_string()))
+                .then(|| Instance::change_spec(files, Found::BETWEEN_VERSIONS.to_string()))
                 .transpose()?;
             while runs() && Instant::now() < deadline {
                 if let Some(kept) =

@@ -317,7 +317,7 @@ impl Failover {
             assignment.job.enter(Phase::Found);
         }
         let runs_other_spec = found.spec.is_some() && wanted.is_some() && found.spec != wanted;
-        if runs_other_spec {
+        if runs_other_spec || found.spec == Some(Found::BETWEEN_VERSIONS) {
             // The former agent died after it learnt of another specification, and before it restarted the
             // service.
             assignment.run = Run::Stopping;

@@ -7,13 +7,20 @@
 
 use super::Run;
 use super::trial::Trial;
-use crate::base::id::Epoch;
+use crate::base::id::{Digest16, Epoch};
 use crate::base::machine::Time;
+use crate::interface::io::Found;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
 use crate::service::order::Instance;
 use crate::state::specs::SpecHash;
+
+impl Found {
+    /// The `spec` of an instance that has stopped some of its processes for the next version. It must restart as a whole.
+    #[doc(hidden)]
+    pub const BETWEEN_VERSIONS: Digest16 = Digest16([0; 16]);
+}
 
 impl Failover {
     /// Asks an instance to end, and starts it again. That is no failure, so it never moves the instance.

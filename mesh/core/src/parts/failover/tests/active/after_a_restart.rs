@@ -34,6 +34,19 @@ fn a_service_that_its_shim_still_runs_continues_if_epoch_and_order_are_the_same(
 }
 
 #[test]
+fn a_half_stopped_service_is_not_adopted_while_its_order_is_unknown() {
+    let mut bench = Fixture::new();
+    let row = row("kv", bench.me, Some(bench.one));
+    assert!(bench.test_board.specs.get(&row.spec).is_none());
+    bench.learn_table(0, vec![row]);
+
+    let spec = Some(Found::BETWEEN_VERSIONS);
+    let found = Found { epoch: Epoch(3), spec, ports: Default::default() };
+    assert_eq!(stops(&bench.report(10, Report::Found(found))), [false]);
+    assert_eq!(assignment(&mut bench).run, Run::Stopping);
+}
+
+#[test]
 fn a_service_that_ended_before_its_row_was_known_is_started_again_in_that_epoch() {
     let mut bench = Fixture::new();
     let hash = bench.runs(true);
