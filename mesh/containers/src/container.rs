@@ -229,7 +229,7 @@ impl Group {
     }
 
     /// The containers that start after this one.
-    fn dependents(&self, name: &str) -> Vec<String> {
+    pub(super) fn dependents(&self, name: &str) -> Vec<String> {
         let plan = self.plan();
         let all = plan.containers.iter().map(|planned| &planned.container);
         let waiting = all.filter(|it| it.after.iter().any(|first| first.container == name));

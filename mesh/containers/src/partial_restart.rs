@@ -153,7 +153,13 @@ async fn stop_containers(link: &AgentLink, request: Request) -> io::Result<Names
 
     // A failed trial drops all writes, so nobody may get an answer from any container (rule `trial-drops-no-promise`).
     if request.is_tried {
-        kept = &kept - &link.router.connected(kept.iter())?;
+        let mut due = Vec::from_iter(link.router.connected(kept.iter())?);
+        while let Some(name) = due.pop() {
+            // A container that crashes without the one that it depends on would fail the trial.
+            if kept.remove(&name) {
+                due.extend(group.dependents(&name));
+            }
+        }
         keep_only(link, &all, &kept).await?;
         if tree::has_siblings()? {
             return Err(io::Error::other("a command of `exec` or `compose run` still runs"));

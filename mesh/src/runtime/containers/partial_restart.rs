@@ -206,8 +206,7 @@ fn saves_on_stop(planned: &Planned) -> bool {
     let own = container.entrypoint.iter().chain(&container.command);
     let programs = own.chain([&image.entrypoint, &image.command]).filter_map(|words| words.first());
     let mut names = programs.chain([&container.image.name]).filter_map(|it| it.rsplit('/').next());
-    !planned.volumes().is_empty()
-        && names.any(|name| SAVING_ON_STOP.iter().any(|it| name.contains(it)))
+    names.any(|name| SAVING_ON_STOP.iter().any(|it| name.contains(it)))
 }
 
 /// Adds the containers that restart with a changed one, as with Docker: those in its network namespace, and those whose

@@ -40,18 +40,30 @@ const DEPENDENTS: &str = r#"
   worker: { <<: *all, environment: { NAME: worker }, depends_on: { web: { condition: service_started, restart: true } } }
 "#;
 
-/// `cache` saves only when it stops, and has the image of a program that does so. `client` ends without `web`.
+/// `cache` saves only when it stops, and has the image of a program that does so. So has `bare`, which could save to a
+/// local path. `client` ends without `web`.
 const FRAGILE: &str = r#"
   cache:
     <<: *all
     command: sh -c 'trap "echo saved > /data/cache; exit" TERM; echo cache >> /data/starts; sleep 900 & wait'
     stop_signal: SIGTERM
     healthcheck: { test: "true", interval: 1s }
+  bare: { <<: *all, command: sleep 900, volumes: [], healthcheck: { test: "true", interval: 1s } }
   client:
     <<: *all
     command: sh -c 'echo client >> /data/starts; httpd; while wget -qO- web/etc/passwd > /dev/null; do sleep 0.1; done; exit 1'
     labels: { hedgerow.saves_on_stop: "false" }
     depends_on: { web: { condition: service_started } }
+"#;
+
+/// It restarts only if `db` does.
+const READER: &str = r#"
+  reader:
+    <<: *all
+    environment: { NAME: reader }
+    labels: { hedgerow.saves_on_stop: "false" }
+    healthcheck: { test: "true", interval: 1s }
+    depends_on: [db]
 "#;
 
 const IN_PLACE: &[&str] = &["--update", "move"];
@@ -173,7 +185,14 @@ fn a_trial_restarts_what_saves_only_at_its_end_and_what_needs_the_changed_contai
     expect(&home, "one site-a", &[("db", 2), ("cache", 2)]);
     assert_eq!(home.page(0, "cache"), "saved\n");
 
+    let start_of_bare = || {
+        let stat = ["exec", "shop/bare", "--", "busybox", "cut", "-d", " ", "-f22", "/proc/1/stat"];
+        home.boards[0].text(&stat).out
+    };
+    until("bare runs", || !start_of_bare().is_empty());
+    let before = start_of_bare();
     home.try_run("compose.yaml", &file("three", "sleep 3"), IN_PLACE).json();
+    assert!(![before, String::new()].contains(&start_of_bare()), "it has restarted");
     expect(&home, "three site-a", &[("db", 2), ("cache", 3)]);
 }
 
@@ -196,12 +215,14 @@ os.rename("answer.new", "answer")
 fn no_client_reaches_a_kept_container_during_a_trial() {
     let Some(home) = Home::with_one_board("wan").map(with_files) else { return };
     let (dir, data) = (home.dir.path(), home.boards[0].home.join("services/shop/volumes/data"));
-    home.try_run("compose.yaml", &shop("one", "2", "true"), &[]).json();
+    let with_reader =
+        |file: String| file.replace("volumes: { data", &format!("{READER}volumes: {{ data"));
+    home.try_run("compose.yaml", &with_reader(shop("one", "2", "true")), &[]).json();
     expect(&home, "one site-a", &[("db", 1), ("web", 1)]);
 
     // Calls `ask` while the version `value` is on trial, and lets that pass.
     let during_trial = |value: &str, ask: &dyn Fn()| {
-        let file = shop(value, "2", "until [ -e /data/$$V ]; do sleep 0.1; done");
+        let file = with_reader(shop(value, "2", "until [ -e /data/$$V ]; do sleep 0.1; done"));
         thread::scope(|scope| {
             let run = scope.spawn(|| home.try_run("compose.yaml", &file, IN_PLACE));
             until("it is on trial", || {
@@ -220,7 +241,7 @@ fn no_client_reaches_a_kept_container_during_a_trial() {
         |address: &str| home.lan.output(0, &format!("curl -sf -m 2 http://{address}/web")).stdout;
     assert_eq!(get(own_port), b"one site-a\n");
     during_trial("two", &|| assert_eq!([get(own_port), get("192.0.2.1:8080")], [b""; 2]));
-    expect(&home, "two site-a", &[("db", 1), ("web", 2)]);
+    expect(&home, "two site-a", &[("db", 1), ("web", 2), ("reader", 1)]);
     until("the same port answers again", || get(own_port) == b"two site-a\n");
 
     // Only the end of the database ends a connection that was open before.
@@ -235,7 +256,7 @@ fn no_client_reaches_a_kept_container_during_a_trial() {
         until("the client has ended", || dir.join("answer").exists());
     });
     assert_eq!(fs::read_to_string(dir.join("answer")).unwrap(), "");
-    expect(&home, "three site-a", &[("db", 2), ("web", 3)]);
+    expect(&home, "three site-a", &[("db", 2), ("web", 3), ("reader", 2)]);
 }
 
 #[test]
