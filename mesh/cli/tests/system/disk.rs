@@ -167,7 +167,7 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     assert!(founder.text(&["status"]).prose().contains("cannot copy its data"));
     assert!([&founder, &guest].iter().all(|board| board.ps()[0]["ready"] == false));
     let refused = founder.try_json(&["failover", "a"]).failure(1, "not-carried-out");
-    assert!(refused.contains("its state cannot be copied"), "{refused}");
+    assert!(refused.contains("its data cannot be copied"), "{refused}");
     fs::remove_file(&store).unwrap();
     fs::rename(&away, &store).unwrap();
     until("both see that it is over", || warnings(&founder) + warnings(&guest) == 0);

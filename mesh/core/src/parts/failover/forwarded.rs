@@ -147,8 +147,7 @@ impl Failover {
         // Data outside of the state stays behind in any case, so it does not hold the rest back.
         let fault = fault.filter(|why| *why != DATA_ELSEWHERE);
         if let Some((why, standby)) = fault.zip(row.standby) {
-            let (board, why) =
-                (ctx.name_of(&standby), format!("its state cannot be copied: {why}"));
+            let (board, why) = (ctx.name_of(&standby), format!("its data cannot be copied: {why}"));
             return Progress::Failed(CommandError::NotMovedThere(instance.to_string(), board, why));
         }
         // After an error, the master sends the order again.

@@ -42,7 +42,7 @@ impl<'a> Refusals<'a> {
     pub(super) fn explain(self, need: Need) -> NoCapacity {
         let full = self.full.iter().map(|(resource, count)| match resource {
             Resource::Slots => format!(
-                "{count} full (it is heavy, and each slot is in use or kept for a takeover: class low has 1 slot, med 2, hi 4)"
+                "{count} full (it is heavy, and each slot is in use or kept for a failover: class low has 1 slot, med 2, hi 4)"
             ),
             Resource::Memory => format!("{count} full ({})", self.memory(need)),
             Resource::Instances => format!(
@@ -63,7 +63,7 @@ impl<'a> Refusals<'a> {
         );
         match kept_mib {
             0 => amounts,
-            _ => format!("{amounts} beside {kept_mib} MiB that it keeps for takeovers"),
+            _ => format!("{amounts} beside {kept_mib} MiB that it keeps for failovers"),
         }
     }
 }

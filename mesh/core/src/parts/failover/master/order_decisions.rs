@@ -157,7 +157,7 @@ fn check_move(
         Err(Gap::Sick(_)) => stays("that board is sick".to_owned()),
         // A sick active may give way without a last copy.
         Err(Gap::NotCaptured(_)) if ctx.has_faulty_disk(&row.active) => return Ok(()),
-        Err(Gap::NotCaptured(why)) => stays(format!("its state cannot be copied: {why}")),
+        Err(Gap::NotCaptured(why)) => stays(format!("its data cannot be copied: {why}")),
         Err(Gap::DrillFailed(standby) | Gap::OtherFormat(standby)) => {
             stays(unreadable(ctx.protection(), row, &standby))
         }

@@ -99,7 +99,7 @@ impl Failover {
         }
         let may_give_way = row.standby == Some(to) && ctx.disk_fault(&row.active).is_some();
         if !may_give_way && let Err(Gap::NotCaptured(why)) = ctx.protection().of(row) {
-            return Err(cannot(&format!("its state cannot be copied: {why}")));
+            return Err(cannot(&format!("its data cannot be copied: {why}")));
         }
         // Checked only once: the report of a drill ends with the epoch.
         if !*was_named && !ctx.protection().reads_data(row, &to) {
