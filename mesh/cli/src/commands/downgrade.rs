@@ -14,6 +14,8 @@ use crate::base::{folder, text};
 
 const NOT_YET: &str =
     "Do not start release 0.4.0 yet: it would delete older snapshots and checkpoints";
+const LAYERS_ADVICE: &str = " It cannot use shared layers, and unpacks each image again. To make room for that, delete \
+    `images/layered` and `images/layers` in the data folder while no container runs.";
 
 /// Decompresses all stores of this board.
 ///
@@ -57,7 +59,10 @@ pub(crate) fn downgrade(context: &Context) -> Outcome {
 
     let done = Done { done: "prepared".to_owned(), object: shown.to_string() };
     let sentence = "The data folder is ready for release 0.4.0. Install that release before you start the agent again.";
-    context.show(&done, |_| text::wrap(sentence, 2))
+    let has_layers =
+        fs::read_dir(home.path().join("images/layers")).is_ok_and(|mut it| it.next().is_some());
+    let advice = if has_layers { LAYERS_ADVICE } else { "" };
+    context.show(&done, |_| text::wrap(&format!("{sentence}{advice}"), 2))
 }
 
 /// Fails unless the folder has a board whose agent can read the files that this user creates.
