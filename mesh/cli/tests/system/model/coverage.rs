@@ -6,8 +6,8 @@ use super::deck::{Verb, parse};
 use super::sequences;
 
 /// Commands and routes that change nothing. So does each `GET` and `HEAD`.
-const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose config, compose logs, compose ps, \
-    delta inspect, df, diff, doctor, events, history, \
+const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose config, compose images, compose logs, compose ps, \
+    compose version, delta inspect, df, diff, doctor, events, history, \
     logs, mesh ls, nodes, ping, ps, resolve, states, stats, status, ticket ls, token ls, update keys, update status, \
     version, volume, volume ls, why, api POST /v1/services/{service}/source, api POST /v1/services/{service}/check-images, \
     api POST /v1/services/{service}/files/list, api POST /v1/services/{service}/files/read, \
