@@ -294,7 +294,7 @@ impl Folder {
         for folder in ["work", "blobs", ROOTS].map(|name| path.join(name)) {
             fs::create_dir_all(&folder).map_err(ImageError::disk("create", &folder))?;
         }
-        // The images of an earlier release must also start on a full disk, which has no room for these folders.
+        // The images of an earlier release must also start on a full disk, which has no space for these folders.
         for name in [LAYERS, LAYERED] {
             let _ = fs::create_dir(path.join(name));
         }

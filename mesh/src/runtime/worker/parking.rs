@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! old run:  Park ─▶ freezes ─▶ reports `Ended` ─▶ parked ─┬─▶ Yield: the next run gets the shim, and thaws it
-//!                                                         ├─▶ Retire: the next run begins anew, and they get their stop signal
+//!                                                         ├─▶ Retire: the next run is a fresh start, and they get their stop signal
 //!                                                         └─▶ anything else: killed
 //! ```
 //!
@@ -138,7 +138,7 @@ impl Thread {
         handle
     }
 
-    /// Ends a parked run before a start that begins anew. Its containers may save their data, unless a trial or another epoch
+    /// Ends a parked run before a fresh start. Its containers may save their data, unless a trial or another epoch
     /// has fixed the data of this start. Blocks.
     pub(in crate::runtime) fn retire_predecessor(&self, is_tried: bool) {
         let worker = locked(&self.shared.predecessor).clone();

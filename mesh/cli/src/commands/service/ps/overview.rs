@@ -58,7 +58,7 @@ impl Overview<'_> {
             table.row(row);
 
             for note in self.notes(instance) {
-                // The table indents the first line, and the two spaces keep room for that.
+                // The table indents the first line, and the two spaces keep space for that.
                 table.below(wrap(&format!("  {note}"), NOTE_INDENT).trim_start());
             }
         }
