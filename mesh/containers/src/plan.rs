@@ -169,6 +169,12 @@ impl Planned {
         mounts.iter().filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
     }
 
+    /// Whether the container can write to a volume or to a local path.
+    #[doc(hidden)]
+    pub fn can_write_files(&self) -> bool {
+        self.mounts().iter().any(|it| !it.read_only && !matches!(it.source, Source::Tmpfs(_)))
+    }
+
     /// The host name inside the container.
     pub(super) fn hostname(&self) -> &str {
         self.container.hostname.as_ref().unwrap_or(&self.container.name)

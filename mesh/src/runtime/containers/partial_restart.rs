@@ -38,10 +38,22 @@ const FINGERPRINT: &str = "fingerprint.json";
 const FINGERPRINT_BYTES_MAX: u64 = 1 << 20;
 /// The time beyond their grace periods in which the changed containers must have ended.
 const STOP_MARGIN: Duration = Duration::from_secs(5);
-/// The label by which a file says whether a container [saves its data when it stops](saves_on_stop).
+/// The label by which a file says whether a container has data in its memory that it writes only when it stops.
 const SAVES_ON_STOP: &str = "hedgerow.saves_on_stop";
-/// With their usual settings, these programs do so.
-const SAVING_ON_STOP: [&str; 5] = ["dragonfly", "keydb", "mosquitto", "redis", "valkey"];
+/// The images and programs of databases that write each commit to their files before they confirm it.
+const DURABLE_DATABASES: [&str; 11] = [
+    "mariadb",
+    "mariadbd",
+    "mongo",
+    "mongod",
+    "mysql",
+    "mysqld",
+    "pgvector",
+    "postgis",
+    "postgres",
+    "postgresql",
+    "timescaledb",
+];
 
 /// What the plan does not tell about the version that runs. A supervisor of an earlier release has none.
 #[derive(Debug, Serialize, Deserialize)]
@@ -137,7 +149,7 @@ impl Oci {
         let is_changed = |(old, new): &(&Planned, &Planned)| {
             old.container != new.container
                 || new.volumes().iter().any(has_new_files)
-                || is_tried && saves_on_stop(new)
+                || must_save(new, is_tried)
         };
         let changed = pairs().filter(is_changed).map(|(_, new)| new.container.name.clone());
         Ok(with_dependents(&all, changed.collect(), is_tried))
@@ -196,17 +208,26 @@ fn check_kind(job: &Job, plan: &Plan, is_tried: bool) -> Result<(), &'static str
     }
 }
 
-/// Whether a container has recent data only in its memory, and writes it when it stops. A failed trial is like a power cut for a
-/// kept container, so such a one must stop before the snapshot.
-fn saves_on_stop(planned: &Planned) -> bool {
-    let Planned { container, image, .. } = planned;
-    if let Some(value) = container.options().labels.get(SAVES_ON_STOP) {
-        return value != "false";
+/// Whether a container must stop before the snapshot, although it has not changed.
+///
+/// A failed trial returns to that snapshot without asking, and what a frozen process had only in its memory would be lost. So
+/// a trial keeps only the containers that are known to have nothing to save.
+fn must_save(planned: &Planned, is_tried: bool) -> bool {
+    match planned.container.options().labels.get(SAVES_ON_STOP) {
+        Some(value) => value != "false",
+        None => is_tried && planned.can_write_files() && !is_durable_database(planned),
     }
-    let own = container.entrypoint.iter().chain(&container.command);
-    let programs = own.chain([&image.entrypoint, &image.command]).filter_map(|words| words.first());
-    let mut names = programs.chain([&container.image.name]).filter_map(|it| it.rsplit('/').next());
-    names.any(|name| SAVING_ON_STOP.iter().any(|it| name.contains(it)))
+}
+
+fn is_durable_database(planned: &Planned) -> bool {
+    let Planned { container, image, .. } = planned;
+    // An entry point usually is a script that runs the command. A command that begins with a flag is for the program of the image.
+    let own = container.command.iter().flatten().next().filter(|it| !it.starts_with('-'));
+    let program = own.or(image.command.first());
+    let names = program.into_iter().chain([&container.image.name]);
+    names
+        .filter_map(|it| it.rsplit('/').next()?.split([':', '@']).next())
+        .any(|it| DURABLE_DATABASES.contains(&it))
 }
 
 /// Adds the containers that restart with a changed one, as with Docker: those in its network namespace, and those whose

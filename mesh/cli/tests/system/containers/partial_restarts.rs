@@ -40,15 +40,14 @@ const DEPENDENTS: &str = r#"
   worker: { <<: *all, environment: { NAME: worker }, depends_on: { web: { condition: service_started, restart: true } } }
 "#;
 
-/// `cache` saves only when it stops, and has the image of a program that does so. So has `bare`, which could save to a
-/// local path. `client` ends without `web`.
+/// `cache` saves only when it stops, and nothing tells that. `bare` has no place to save. `client` ends without `web`.
 const FRAGILE: &str = r#"
   cache:
     <<: *all
     command: sh -c 'trap "echo saved > /data/cache; exit" TERM; echo cache >> /data/starts; sleep 900 & wait'
     stop_signal: SIGTERM
     healthcheck: { test: "true", interval: 1s }
-  bare: { <<: *all, command: sleep 900, volumes: [], healthcheck: { test: "true", interval: 1s } }
+  bare: { <<: *all, command: sleep 900, volumes: ["data:/data:ro"], healthcheck: { test: "true", interval: 1s } }
   client:
     <<: *all
     command: sh -c 'echo client >> /data/starts; httpd; while wget -qO- web/etc/passwd > /dev/null; do sleep 0.1; done; exit 1'
@@ -192,7 +191,7 @@ fn a_trial_restarts_what_saves_only_at_its_end_and_what_needs_the_changed_contai
     until("bare runs", || !start_of_bare().is_empty());
     let before = start_of_bare();
     home.try_run("compose.yaml", &file("three", "sleep 3"), IN_PLACE).json();
-    assert!(![before, String::new()].contains(&start_of_bare()), "it has restarted");
+    assert_eq!(start_of_bare(), before, "it keeps running");
     expect(&home, "three site-a", &[("db", 2), ("cache", 3)]);
 }
 
