@@ -310,6 +310,11 @@ impl Services {
         swarm: &Swarm,
     ) -> (Option<Input>, bool) {
         match event {
+            ServiceEvent::Input(Input::Workload { instance, report })
+                if !self.workloads.workers().accept(&instance, &report, node) =>
+            {
+                (None, false)
+            }
             ServiceEvent::Input(mut input) => {
                 if let Input::Fetched { instance, id, result: Ok(_), .. } = &input
                     && !id.is_given()

@@ -4,6 +4,7 @@
 //! answers as they come. So it forwards an extension of the lease even while the service is being frozen or captured,
 //! or waits for its commits. While the socket takes all bytes, the driver writes the extensions itself.
 
+mod offer;
 pub(super) mod parking;
 
 use std::cell::Cell;

@@ -95,7 +95,7 @@ pub(super) struct Shared {
     pub(super) is_ending: AtomicBool,
     /// Whether this run is being stopped only in part, for its next version.
     pub(super) is_ending_in_part: AtomicBool,
-    /// Set when the node counts this run as ended, while its processes wait for the next version.
+    /// Set when the processes of this run are frozen for the next version.
     pub(super) parked: OnceLock<Parked>,
     /// The parked run before this one, until this one has taken its processes or has ended them.
     pub(super) predecessor: Mutex<Option<Worker>>,
@@ -125,7 +125,7 @@ pub(super) enum Order {
     Park(Parked),
     /// Give the shim of a parked run to the next run.
     Yield(sync::SyncSender<Handle>),
-    /// Let the processes of a parked run end by themselves. The next run has begun, so the node expects writes.
+    /// Let the processes of a parked run end by themselves. Only send it while the node expects writes.
     Retire,
     /// Kill the service.
     Kill,
@@ -196,8 +196,7 @@ impl Workers {
             let report = last_report(epoch, work(&thread));
             thread.end_predecessor();
             workers.forget(&thread.instance, run_id);
-            // A parked run has reported its end before.
-            if thread.shared.parked.get().is_none() {
+            if thread.shared.parked.get().is_none_or(Parked::needs_last_report) {
                 thread.report(report);
             }
         };
@@ -223,6 +222,14 @@ impl Workers {
         }
     }
 
+    /// Whether the node may get this report now. If not, the run is frozen, and reports its end again later.
+    pub(crate) fn accept(&self, instance: &Instance, report: &Report, node: &Node) -> bool {
+        let worker = self.of(instance).filter(|_| matches!(report, Report::Ended { .. }));
+        worker.is_none_or(|worker| {
+            worker.shared.parked.get().is_none_or(|it| it.accept_end(instance, &worker, node))
+        })
+    }
+
     /// Gives each parked run the lease of its next start, or ends it if none is to come. Call it after each round of inputs.
     pub(crate) fn follow_parked(&self, node: &Node) {
         for (instance, worker) in self.all().iter() {
@@ -238,6 +245,11 @@ impl Workers {
                 }
                 continue;
             };
+            if !parked.is_accepted() {
+                let ended = Report::Ended { epoch: worker.epoch, exit: Exit::Stopped };
+                parked.offer_again(instance, node, || self.report(instance, ended));
+                continue;
+            }
             match lease() {
                 Some((_, until)) if until.0 <= worker.shared.until.load(Ordering::Relaxed) => {}
                 Some((_, until)) => worker.extend(until),

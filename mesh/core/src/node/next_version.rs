@@ -19,6 +19,14 @@ impl Node {
         Some((spec, may_be_tried && self.failover.prepares_trial(instance, &order)))
     }
 
+    /// Whether the [next version](Self::next_version) would not start at once if the instance ended now.
+    #[doc(hidden)]
+    pub fn delays_next_start(&self, instance: &Instance, now: Time) -> bool {
+        let order = self.failover.next_order(instance);
+        order.is_none_or(|(order, _)| self.specs.get(&order).is_none())
+            || !self.failover.is_cleared_to_start(instance, now)
+    }
+
     /// The epoch and the end of the lease of an instance that has ended, as long as it is to start again under that epoch.
     #[doc(hidden)]
     pub fn lease_until_next_start(&self, instance: &Instance) -> Option<(Epoch, Time)> {

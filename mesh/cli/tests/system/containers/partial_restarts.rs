@@ -40,13 +40,17 @@ const DEPENDENTS: &str = r#"
   worker: { <<: *all, environment: { NAME: worker }, depends_on: { web: { condition: service_started, restart: true } } }
 "#;
 
-/// `cache` saves only when it stops, and nothing tells that. `bare` has no place to save. `client` ends without `web`.
-const FRAGILE: &str = r#"
+/// It saves only when it stops, and nothing tells that.
+const CACHE: &str = r#"
   cache:
     <<: *all
     command: sh -c 'trap "echo saved > /data/cache; exit" TERM; echo cache >> /data/starts; sleep 900 & wait'
     stop_signal: SIGTERM
     healthcheck: { test: "true", interval: 1s }
+"#;
+
+/// `bare` has no place to save. `client` ends without `web`.
+const FRAGILE: &str = r#"
   bare: { <<: *all, command: sleep 900, volumes: ["data:/data:ro"], healthcheck: { test: "true", interval: 1s } }
   client:
     <<: *all
@@ -69,6 +73,13 @@ const IN_PLACE: &[&str] = &["--update", "move"];
 
 fn shop(value: &str, tag: &str, script: &str) -> String {
     SHOP.replace("VALUE", value).replace("TAG", tag).replace("SCRIPT", script).replace("OTHERS", "")
+}
+
+/// This `web` makes the file `ends` when it gets its stop signal, and ends only when the file `end` exists.
+fn slow(value: &str) -> String {
+    let script = r#"httpd; trap "touch /data/ends; until [ -e /data/end ]; do sleep 0.1; done; exit" TERM; sleep 900 & wait"#;
+    let stop = "depends_on: [db]\n    stop_signal: SIGTERM\n    stop_grace_period: 5m";
+    shop(value, "2", script).replace("depends_on: [db]", stop)
 }
 
 fn write(home: &Home, name: &str, text: &str) {
@@ -171,7 +182,8 @@ fn a_new_image_is_tried_beside_the_running_database_and_a_failure_returns_all_da
 fn a_trial_restarts_what_saves_only_at_its_end_and_what_needs_the_changed_container() {
     let Some(home) = Home::with_one_board("wan").map(with_files) else { return };
     let file = |value, script| {
-        shop(value, "2", script).replace("volumes: { data", &format!("{FRAGILE}volumes: {{ data"))
+        shop(value, "2", script)
+            .replace("volumes: { data", &format!("{CACHE}{FRAGILE}volumes: {{ data"))
     };
     home.try_run("compose.yaml", &file("one", "true"), &[]).json();
     expect(&home, "one site-a", &[("db", 1), ("cache", 1)]);
@@ -261,14 +273,6 @@ fn no_client_reaches_a_kept_container_during_a_trial() {
 #[test]
 fn a_new_agent_adopts_the_result_and_ends_a_half_done_restart() {
     let Some(mut home) = Home::with_one_board("wan").map(with_files) else { return };
-    // This `web` ends only when the test lets it.
-    let slow = |value| {
-        let script = r#"httpd; trap "touch /data/ends; until [ -e /data/end ]; do sleep 0.1; done; exit" TERM; sleep 900 & wait"#;
-        shop(value, "2", script).replace(
-            "depends_on: [db]",
-            "depends_on: [db]\n    stop_signal: SIGTERM\n    stop_grace_period: 5m",
-        )
-    };
     let restart_agent = |home: &mut Home| {
         home.boards[0].crash();
         home.lan.up(&mut home.boards[0], 0, "pi-0", "wan");
@@ -288,4 +292,30 @@ fn a_new_agent_adopts_the_result_and_ends_a_half_done_restart() {
     restart_agent(&mut home);
     fs::write(data.join("end"), "").unwrap();
     expect(&home, "three site-a", &[("db", 2), ("web", 3)]);
+}
+
+#[test]
+fn an_unchanged_container_saves_its_data_if_a_trial_overtakes_the_deploy() {
+    let Some(home) = Home::with_one_board("wan").map(with_files) else { return };
+    let with_cache =
+        |file: String| file.replace("volumes: { data", &format!("{CACHE}volumes: {{ data"));
+    let data = home.boards[0].home.join("services/shop/volumes/data");
+    let version = || home.boards[0].json(&["ps"])[0]["spec"].clone();
+    let deploy = |value, options: &[&str]| {
+        write(&home, "compose.yaml", &with_cache(shop(value, "2", "true")));
+        let file = home.dir.path().join("compose.yaml");
+        Running(home.command_run().arg(file).args(options).spawn().unwrap())
+    };
+    home.try_run("compose.yaml", &with_cache(slow("one")), &[]).json();
+    expect(&home, "one site-a", &[("web", 1), ("cache", 1)]);
+
+    let _without_trial = deploy("two", &[]);
+    until("web is being stopped", || data.join("ends").exists());
+    let second = version();
+    let _with_trial = deploy("three", IN_PLACE);
+    until("the third version is the next one", || version() != second);
+    fs::write(data.join("end"), "").unwrap();
+
+    expect(&home, "three site-a", &[("web", 2), ("cache", 2)]);
+    assert_eq!(home.page(0, "cache"), "saved\n");
 }

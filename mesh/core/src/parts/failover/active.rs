@@ -363,14 +363,11 @@ impl Failover {
     pub(super) fn start_if_allowed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let bound_to = self.promised_to(ctx, instance);
         let may_have_forgotten = ctx.now < self.restart_wait_until;
+        let is_cleared = self.is_cleared_to_start(instance, ctx.now);
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
 
-        // Rule `epoch-durable-first`.
-        let is_durable = assignment.durable.assigned == Some(assignment.row.epoch);
         let is_idle = !self.is_closed && assignment.run == Run::Idle && !assignment.is_moving();
-        // Twice the kill bound: once to kill the service, and once as a useful time to run.
-        let has_lease = assignment.lease.until() >= ctx.now + self.preset.kill_bound * 2;
-        if !is_durable || !is_idle || !has_lease || !assignment.should_run() {
+        if !is_cleared || !is_idle || !assignment.should_run() {
             return;
         }
 
@@ -385,9 +382,6 @@ impl Failover {
             return;
         }
 
-        if assignment.proof != Proof::Settled || assignment.sole.has_other_order {
-            return;
-        }
         if self.keys.wait(ctx, &assignment.row) {
             return;
         }
@@ -416,6 +410,18 @@ impl Failover {
             return;
         }
         self.start(ctx, instance, spec, phase);
+    }
+
+    /// Whether the journal and the lease allow a start.
+    pub(crate) fn is_cleared_to_start(&self, instance: &Instance, now: Time) -> bool {
+        let Some(assignment) = self.assignments.get(instance) else { return false };
+
+        // Rule `epoch-durable-first`.
+        let is_durable = assignment.durable.assigned == Some(assignment.row.epoch);
+        // Twice the kill bound: once to kill the service, and once as a useful time to run.
+        let has_lease = assignment.lease.until() >= now + self.preset.kill_bound * 2;
+        let is_settled = assignment.proof == Proof::Settled && !assignment.sole.has_other_order;
+        is_durable && has_lease && is_settled
     }
 
     /// Chooses the data with which an instance begins, and asks the runtime to start it under the present lease.

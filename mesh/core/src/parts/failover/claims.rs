@@ -53,8 +53,10 @@ impl Failover {
         assignment.keep_follower_link(ctx);
 
         let row = assignment.row.clone();
-        // The claim `Lost` needs the order, and no start asks for it any more.
-        if assignment.lost && !assignment.knows_order(ctx) {
+        // The claim `Lost` needs the order, and no start asks for it any more. A partial restart needs it before the end.
+        let stops_without_order =
+            assignment.run == Run::Stopping && ctx.specs.get(&row.spec).is_none();
+        if stops_without_order || assignment.lost && !assignment.knows_order(ctx) {
             want_spec(ctx, &row);
         }
         if should_hand_over(ctx, assignment) {

@@ -175,17 +175,20 @@ fn a_request_that_is_cut_short_returns_no_lease() {
 }
 
 #[test]
-fn an_active_that_has_lost_its_state_and_its_order_asks_for_the_order() {
-    let mut bench = Fixture::new();
-    let unknown = Row { spec: [7; 32], ready: false, ..row("kv", bench.me, Some(bench.one)) };
-    bench.learn_table(0, vec![unknown]);
-    let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
-    (assignment.lost, assignment.claim_at) = (true, at(0));
+fn an_active_that_has_lost_its_state_or_that_stops_asks_for_its_missing_order() {
+    for (lost, run) in [(true, Run::Idle), (false, Run::Stopping)] {
+        let mut bench = Fixture::new();
+        let unknown = Row { spec: [7; 32], ready: !lost, ..row("kv", bench.me, Some(bench.one)) };
+        bench.learn_table(0, vec![unknown]);
+        let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
+        (assignment.lost, assignment.run, assignment.claim_at) = (lost, run.clone(), at(0));
 
-    let effects = bench.act(100, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
-    let asks =
-        |it: &Effect| matches!(it, Effect::Send { message: crate::wire::Message::WantSpec(_), .. });
-    assert!(effects.iter().any(asks));
+        let effects = bench.act(100, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
+        let asks = |it: &Effect| {
+            matches!(it, Effect::Send { message: crate::wire::Message::WantSpec(_), .. })
+        };
+        assert!(effects.iter().any(asks), "{run:?}");
+    }
 }
 
 #[test]
