@@ -221,7 +221,7 @@ fn must_save(planned: &Planned, is_tried: bool) -> bool {
 
 fn is_durable_database(planned: &Planned) -> bool {
     let Planned { container, image, .. } = planned;
-    // An entry point usually is a script that runs the command. A command that begins with a flag is for the program of the image.
+    // A command that begins with a flag has only arguments for the program of the image.
     let own = container.command.iter().flatten().next().filter(|it| !it.starts_with('-'));
     let program = own.or(image.command.first());
     let names = program.into_iter().chain([&container.image.name]);
@@ -273,4 +273,49 @@ fn shared_settings_of(container: &Container) -> Container {
     it.cap_drop.clear();
     it.change_options(|options| *options = own);
     it
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_containers::plan::Defaults;
+
+    use super::*;
+
+    /// A container whose image has a `VOLUME` and this `CMD`.
+    fn planned(image: &str, program: &str, command: Option<&str>) -> Planned {
+        let mut container = Container::default();
+        container.image.name = image.to_owned();
+        container.command = command.map(|it| vec![it.to_owned()]);
+        let (command, volumes) = (vec![program.to_owned()], vec!["/data".to_owned()]);
+        let image = Defaults { command, volumes, ..Defaults::default() };
+        Planned { container, root: "/".into(), image }
+    }
+
+    #[test]
+    fn a_trial_keeps_only_those_writers_that_are_known_to_be_durable() {
+        let durable = [
+            planned("docker.io/library/postgres:17", "start", None),
+            planned("registry:5000/db", "/usr/sbin/mariadbd", Some("--skip-name-resolve")),
+            planned("db", "sh", Some("mongod")),
+        ];
+        let others = [
+            planned("redis:8", "redis-server", None),
+            planned("mysql/queue", "serve", None),
+            planned("postgres-cache:1", "serve", None),
+            planned("db", "postgres", Some("serve")),
+        ];
+
+        assert!(!durable.iter().any(|it| must_save(it, true)));
+        assert!(others.iter().all(|it| must_save(it, true) && !must_save(it, false)));
+    }
+
+    #[test]
+    fn the_label_decides_for_every_deploy() {
+        for (image, value, expected) in [("postgres", "true", true), ("redis", "false", false)] {
+            let mut it = planned(image, image, None);
+            let label = (SAVES_ON_STOP.to_owned(), value.to_owned());
+            it.container.change_options(|options| options.labels.extend([label]));
+            assert_eq!([must_save(&it, true), must_save(&it, false)], [expected; 2]);
+        }
+    }
 }
