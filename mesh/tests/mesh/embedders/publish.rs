@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use hedgerow::Mesh;
 use hedgerow::mesh::{
-    Active, BoxFuture, Checkpoint, Class, Fault, Hosted, LeasePreset, MeshError, Restored,
+    Active, BoxFuture, Checkpoint, Class, Fault, Hosted, LeasePreset, MeshError, Resolved, Restored,
 };
 use hedgerow_testkit::temp_dir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::until_standby_is_ready;
@@ -94,9 +94,12 @@ async fn datagrams_and_connections_follow_the_service() {
         until_echo(board).await;
     }
 
-    let active = boards[0].resolve("echo").await.unwrap().board;
+    let Resolved { board: active, endpoints, .. } = boards[0].resolve("echo").await.unwrap();
     let died = boards.iter().position(|board| board.name() == active).unwrap();
     drop(boards.remove(died));
+    // The tasks of a dropped board end a moment later. A connection that still reaches them breaks.
+    until("its port is closed", async || TcpStream::connect(&endpoints["echo"]).await.is_err())
+        .await;
     let caller = boards[0].client("echo");
     let mut stream = caller.connect().await.expect("it waits for the takeover");
     assert_eq!(stream.read_u8().await.unwrap(), 7);
