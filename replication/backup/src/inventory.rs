@@ -12,6 +12,9 @@ use crate::store::{READS_AT_ONCE, in_parallel};
 use crate::{Backup, Error, Repository, Result};
 
 pub(crate) const INVENTORY: &str = "inventory";
+/// The most packs that an inventory names: about 6 TiB. Each takes 73 bytes of the 32 MiB that its file may have. A check
+/// notices the loss of any other pack too, but can name only its folder.
+const PACKS_MAX: usize = 400_000;
 
 /// The merged content of the files in `inventory/`. Concurrent runs leave several files.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -64,6 +67,10 @@ impl Inventory {
                 self.packs.extend(packs?.into_iter().map(|it| it.name));
             }
         }
+        while self.packs.len() > PACKS_MAX {
+            self.packs.pop_last();
+        }
+
         let file = format!("{INVENTORY}/{}", random_name());
         let bytes = repository.write_document(marker, &file, self)?;
         self.remove_files(repository)?;
@@ -73,5 +80,24 @@ impl Inventory {
 
     pub(crate) fn remove_files(&mut self, repository: &Repository) -> Result<()> {
         self.files.drain(..).try_for_each(|it| repository.target().remove(&it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inventory_of_8_tib_can_be_written() {
+        let folder = hedgerow_testkit::temp_dir();
+        let repository = Repository::create(folder.path(), "a passphrase").unwrap();
+        let (marker, pack_set) = (Marker::set(&repository).unwrap(), random_name());
+        let packs = (0..1u32 << 19).map(|pack| format!("data/{pack_set}/{pack:032x}")).collect();
+        let mut inventory = Inventory { packs, number: 7, ..Inventory::default() };
+
+        inventory.write(&repository, &marker).unwrap();
+
+        let read = Inventory::read(&repository).unwrap();
+        assert_eq!((read.number, read.packs.len()), (7, PACKS_MAX));
     }
 }
