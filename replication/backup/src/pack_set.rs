@@ -11,12 +11,17 @@ use crate::error::if_intact;
 use crate::key::BlobId;
 use crate::pack::{DATA, Pack, PackReader, Row, base_name};
 use crate::prefetch::Prefetch;
-use crate::store::{READS_AT_ONCE, in_parallel};
+use crate::store::{NAMES_MAX, READS_AT_ONCE, in_parallel};
 use crate::{Error, Item, Repository, Result, list};
 
-/// The maximum number of blobs that a backup leaves in one pack set: 512 GiB in chunks of 16 KiB. Older releases
-/// read no more.
-pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 25;
+/// The maximum number of blobs that a backup leaves in one pack set: 3 TiB in chunks of 16 KiB. That is the largest
+/// volume, and half as much again for its older versions. Release 0.4.0 reads 2 TiB, and refuses a larger pack set.
+pub(crate) const PACK_SET_BLOBS_MAX: usize = 3 << 26;
+/// The maximum number of packs that a backup leaves in one pack set. A folder with more than [`NAMES_MAX`] files cannot
+/// be listed, not even by a prune, so some names stay free for retired packs and concurrent runs.
+pub(crate) const PACK_SET_PACKS_MAX: usize = NAMES_MAX / 8 * 7;
+/// The maximum number of entries in an index. Concurrent runs and an interrupted prune may leave copies of each blob.
+const ENTRIES_MAX: usize = 4 * PACK_SET_BLOBS_MAX;
 /// How many packs keep their last read. The chunks of a state that has changed often are spread over many packs.
 const OPEN_PACKS_MAX: usize = 16;
 /// The blobs of this many pages are announced together: about 256 MiB.
@@ -161,9 +166,8 @@ impl PackSet {
                 unreadable.push(found);
                 continue;
             };
-            // Concurrent runs and an interrupted prune may leave two copies of each blob.
-            if entries.len() + rows.len() > 4 * PACK_SET_BLOBS_MAX {
-                return Err(Error::TooLarge("one instance has more than 134 million chunks"));
+            if entries.len() + rows.len() > ENTRIES_MAX {
+                return Err(Error::TooLarge("one instance has more than 805 million chunks"));
             }
             entries
                 .try_reserve(rows.len())

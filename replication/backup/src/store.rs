@@ -18,7 +18,7 @@ pub(crate) use self::s3::{S3, VARIABLES as S3_VARIABLES};
 pub(crate) use self::sftp::Sftp;
 
 /// The maximum number of files in one folder.
-const NAMES_MAX: usize = 1 << 18;
+pub(crate) const NAMES_MAX: usize = 1 << 18;
 /// Each read from another computer costs a round trip, so this many are sent together.
 pub(crate) const READS_AT_ONCE: usize = 16;
 

@@ -10,7 +10,7 @@ use crate::key::{BlobId, KeyFiles, random_name};
 use crate::list::ListWriter;
 use crate::marker::Marker;
 use crate::pack::{PackWriter, base_name};
-use crate::pack_set::{Health, PACK_SET_BLOBS_MAX};
+use crate::pack_set::{Entry, Health, PACK_SET_BLOBS_MAX, PACK_SET_PACKS_MAX};
 use crate::repository::BACKUPS;
 use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result};
 
@@ -18,6 +18,8 @@ use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result};
 const PIECE_BYTES_MIN: usize = 4 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 const PIECE_BYTES_MAX: usize = 64 << 10;
+/// Every computer may try an index of this size. Equal chunks share one entry, so the real index can be far smaller.
+const INDEX_BYTES_ALWAYS_TRIED: u128 = 1 << 30;
 
 /// A backup that is being written. If the draft is dropped, the next backup reuses its packs.
 #[derive(Debug)]
@@ -118,10 +120,10 @@ impl Draft {
 }
 
 impl<'a> PackSetWriter<'a> {
-    /// Refuses data with more chunks than a pack set holds. Call it first, so that no long transfer fails at its end.
+    /// Refuses data with more chunks than a pack set holds, or than this computer can index. Call it first, so that no
+    /// long transfer fails at its end.
     pub fn check_capacity(chunks: u64) -> Result<()> {
-        let why = "one instance has more than 512 GiB of data. Save it with `export`, or split its volumes among several services";
-        if chunks < PACK_SET_BLOBS_MAX as u64 { Ok(()) } else { Err(Error::TooLarge(why)) }
+        check_index(chunks, index_bytes_max())
     }
 
     /// Whether the chunk with this BLAKE3 hash is stored already.
@@ -209,12 +211,8 @@ impl<'a> PackSetWriter<'a> {
     fn put(&mut self, content: &[u8]) -> Result<BlobId> {
         let id = self.pack_set.repository.blob_id_of(content);
         if self.pack_of(id).is_none() {
-            if self.pack_set.entries.len() + self.added.len() >= PACK_SET_BLOBS_MAX {
-                return Err(Error::TooLarge(
-                    "the backups of one instance have 33 million chunks. Keep fewer backups",
-                ));
-            }
             let pack = self.pack_set.packs.len() + self.packs.written.len();
+            check_counts(self.pack_set.entries.len() + self.added.len(), pack)?;
             self.packs.put(id, content).inspect_err(|_| self.is_broken = true)?;
             self.added.insert(id, u32::try_from(pack).expect("a folder has fewer files"));
         }
@@ -256,13 +254,66 @@ impl ContentWriter<'_, '_> {
     }
 }
 
+/// Refuses a further blob in a pack set that has so many blobs and packs.
+fn check_counts(blobs: usize, packs: usize) -> Result<()> {
+    if blobs >= PACK_SET_BLOBS_MAX || packs >= PACK_SET_PACKS_MAX {
+        return Err(Error::TooLarge(
+            "the backups of one instance have 201 million chunks or 229,376 packs. Keep fewer backups",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses so many chunks before the kernel kills the command, which would cost the other services their backup, too.
+fn check_index(chunks: u64, index_bytes_max: u128) -> Result<()> {
+    if chunks >= PACK_SET_BLOBS_MAX as u64 {
+        return Err(Error::TooLarge("one instance has more than 3 TiB of data"));
+    }
+
+    let index_bytes = u128::from(chunks) * size_of::<Entry>() as u128;
+    if index_bytes > index_bytes_max.max(INDEX_BYTES_ALWAYS_TRIED) {
+        return Err(Error::TooLarge(
+            "its index needs 2 GiB of memory for each TiB of data. Use a 64-bit computer with more memory or swap, or save it with `export`",
+        ));
+    }
+    Ok(())
+}
+
+/// Three quarters of the memory and swap of this computer, and no more than one allocation can have.
+fn index_bytes_max() -> u128 {
+    let system = rustix::system::sysinfo();
+    let units = u128::from(system.totalram) + u128::from(system.totalswap);
+    (units * u128::from(system.mem_unit) / 4 * 3).min(isize::MAX as u128)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::NAMES_MAX;
+
+    const CHUNKS_PER_GIB: usize = 1 << 16;
+    const PACKS_PER_GIB: usize = 64;
+
+    fn fits(data_gib: usize, index_mib_max: u128) -> bool {
+        check_index((data_gib * CHUNKS_PER_GIB) as u64, index_mib_max << 20).is_ok()
+    }
 
     #[test]
-    fn a_pack_set_takes_200_gib_and_refuses_600_at_once() {
-        let fits = |gib: u64| PackSetWriter::check_capacity(gib << 16).is_ok();
-        assert_eq!([200, 600].map(fits), [true, false]);
+    fn a_pack_set_takes_the_largest_volume_and_refuses_4_tib_at_once() {
+        assert_eq!([2048, 4096].map(|gib| fits(gib, 1 << 20)), [true, false]);
+        check_counts(3000 * CHUNKS_PER_GIB, 3000 * PACKS_PER_GIB).unwrap();
+    }
+
+    #[test]
+    fn data_above_512_gib_needs_2_gib_of_memory_for_each_tib() {
+        assert_eq!([512, 513].map(|gib| fits(gib, 384)), [true, false]);
+        assert_eq!([4096, 4095].map(|mib| fits(2048, mib)), [true, false]);
+        assert!(index_bytes_max() > 64 << 20, "the memory of this computer is counted in bytes");
+    }
+
+    #[test]
+    fn a_pack_set_is_full_while_its_folder_can_still_be_listed() {
+        check_counts(0, NAMES_MAX - 1000).unwrap_err();
+        check_counts(3072 * CHUNKS_PER_GIB, 0).unwrap_err();
     }
 }
