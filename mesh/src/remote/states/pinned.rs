@@ -63,8 +63,8 @@ mod tests {
     use hedgerow_volume::parts::Whole;
 
     use super::*;
-    use crate::remote::Channel;
     use crate::remote::states::{StateReader, chunks, on_thread, source};
+    use crate::remote::{Channel, Frame};
 
     /// Makes an upload of two files. Long links between them fill a part with few entries.
     fn upload_two_parts(home: &Path) -> CheckpointId {
@@ -131,8 +131,12 @@ mod tests {
                 assert_eq!(reader.part().is_whole(), !in_parts);
                 reader.read_parts(move |it| previous::replace(&into, it)).await.unwrap().unwrap();
             };
-            let offered = offer(&pinned, Pipe::of_target(&far), "shop", which.clone(), None);
-            let _ = tokio::join!(offered, read);
+            let serve = async {
+                let offered = offer(&pinned, Pipe::of_target(&far), "shop", which.clone(), None);
+                offered.await.expect("the reader ends the task before it closes the stream");
+                let _ = far.send(Frame::Exit(0)).await;
+            };
+            tokio::join!(serve, read);
 
             let files = ["orders", "z"].map(|name| fs::read_to_string(copy.join(name)).unwrap());
             assert_eq!(files, ["one", "last"]);

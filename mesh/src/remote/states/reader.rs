@@ -1,6 +1,7 @@
 //! The side that reads a state of a board.
 
 use std::io;
+use std::time::Duration;
 
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::words::plain::clean;
@@ -9,12 +10,16 @@ use hedgerow_replication::{ChunkId, SealedManifest};
 use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_volume::parts::{Part, Source};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-use super::super::Channel;
 use super::super::pipe::{Pipe, Result, failed};
+use super::super::{Channel, Frame};
 use super::chunks::{self, Arriving, Wanted};
 use super::source::{self, RemoteSource};
 use super::{Head, Which};
+
+/// How long a reader that has all it needs waits for the board to end the task.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A state that a board keeps until this is dropped.
 #[derive(Debug)]
@@ -120,7 +125,20 @@ impl StateReader {
         self,
         work: impl FnOnce(&mut dyn Source) -> T + Send + 'static,
     ) -> std::result::Result<T, ReplyError> {
-        self.feed_parts(|mut source| on_thread(move || work(&mut source))).await?
+        let done = self.feed_parts(|mut source| on_thread(move || work(&mut source))).await?;
+        self.end_task().await;
+        done
+    }
+
+    /// Tells the board that no request follows, and waits for its answer. If the stream just closed, the board would
+    /// log the task as failed. An error here changes nothing about what was read.
+    async fn end_task(&self) {
+        let ended = async {
+            if self.channel.send(Frame::InputEnd).await.is_ok() {
+                let _ = Pipe::of_asker(&self.channel).receive(0).await;
+            }
+        };
+        let _ = timeout(END_TIMEOUT, ended).await;
     }
 
     /// As [`StateReader::feed`], for all parts.
