@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hedgerow::orders::Run;
+use hedgerow::orders::{Revision, Run};
 use serde::Serialize;
 
 use crate::base::context::Context;
@@ -10,6 +10,7 @@ use crate::base::exit::{Failure, Outcome};
 use crate::commands::service::FileArgs;
 use crate::operations::revisions::diff::{between, in_volumes, previous};
 use crate::operations::revisions::{Hide, choose, printable};
+use crate::operations::service::RecordedOptions;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DiffArgs {
@@ -63,9 +64,11 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
                 }
                 _ => None,
             }));
-            let local =
+            let mut local =
                 preview.revision.ok_or_else(|| Failure::failed("the files make no service"))?;
-            (orders.revisions(&local.service).await?, Some(local))
+            let all = orders.revisions(&local.service).await?;
+            local.written.options.extend(path_options(choose(context, &all, None)?));
+            (all, Some(local))
         }
     };
     let new = local.as_ref().map_or_else(|| choose(context, &all, args.to), Ok)?;
@@ -91,6 +94,14 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
     }
     compared.warnings.iter().for_each(|warning| context.note(&format!("warning: {warning}")));
     Ok(())
+}
+
+/// The `--state` and `--local` options of a revision. Their decisions stay in effect after a `run` or `compose up` that
+/// does not repeat them.
+fn path_options(revision: &Revision) -> Vec<String> {
+    let mut options = RecordedOptions::among(&revision.written.options);
+    options.retain(|it| it.starts_with("--state=") || it.starts_with("--local="));
+    options
 }
 
 impl Compared {

@@ -92,6 +92,8 @@ fn a_later_up_keeps_the_imports_and_the_options() {
     shop.ok("compose up -d");
     assert!(!shop.ok("history shop").contains("2 present"), "nothing has changed");
     assert_eq!(shop.ok("compose exec -T db cat /db/rows /media/film"), "first\nfilm\n");
+    let diff = shop.ok("diff");
+    assert!(!diff.contains("\n---local"), "{diff}");
 
     shop.ok("compose up -d --update restart");
     let shown = shop.ok("-o json show shop");
