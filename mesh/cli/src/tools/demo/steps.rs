@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::caller::ledger::unix_us;
 use super::deaths::{self, Death};
-use super::report::{ms, seconds};
+use super::report::{Takeover, ms, seconds};
 use super::service;
 use super::session::Session;
 use super::testbed::Timer;
@@ -243,19 +243,27 @@ async fn takeover(session: &mut Session, death: &Death, step: &'static str) -> O
     let done = format!("Killed {}, which ran kv", session.testbed.boards[death.board].name);
     let time = seconds(Duration::from_millis(taken.first_answer_ms));
     session.timeline.sum_up(&done, &format!("kv answered from another board after {time}."));
-    let at = |ms: Option<u64>| ms.map_or_else(|| "?".to_owned(), |ms| format!("{ms} ms"));
     let what = format!(
-        "the standby has taken over (epoch {} -> {}): requested after {}, granted after {}, kv started \
-         after {}, first answer after {} ms, first write after {} ms",
+        "the standby has taken over (epoch {} -> {}): {}",
         death.epoch,
         taken.epoch,
-        at(taken.asked_ms),
-        at(taken.appointed_ms),
-        at(taken.runs_ms),
-        taken.first_answer_ms,
-        taken.first_write_ms
+        phases(&taken)
     );
     session.timeline.check(step, None, true, &what)
+}
+
+/// The known times of a takeover. An event may not have arrived yet. And a standby reports only its first request,
+/// which it may have made during an earlier fault.
+fn phases(taken: &Takeover) -> String {
+    let all = [
+        ("requested", taken.asked_ms),
+        ("granted", taken.appointed_ms),
+        ("kv started", taken.runs_ms),
+        ("first answer", Some(taken.first_answer_ms)),
+        ("first write", Some(taken.first_write_ms)),
+    ];
+    let known = all.into_iter().filter_map(|(phase, ms)| Some(format!("{phase} after {} ms", ms?)));
+    known.collect::<Vec<_>>().join(", ")
 }
 
 async fn check_loss(
@@ -294,4 +302,21 @@ pub(super) async fn standby(session: &mut Session, step: &'static str) -> Outcom
 
 pub(super) fn no_placement() -> Failure {
     Failure::failed("no board knows where the service is")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_phase_without_a_time_is_left_out() {
+        let taken = Takeover {
+            appointed_ms: Some(1),
+            first_answer_ms: 2,
+            first_write_ms: 3,
+            ..Takeover::default()
+        };
+        let expected = "granted after 1 ms, first answer after 2 ms, first write after 3 ms";
+        assert_eq!(phases(&taken), expected);
+    }
 }
