@@ -5,9 +5,10 @@ mod files;
 
 use std::fs;
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, finish, until};
+use hedgerow_testkit::{Board, finish, process_ids, until};
 use serde_json::{Value, json};
 
 use self::caller::Caller;
@@ -39,6 +40,23 @@ replicate = {{ every = "1h" }}
 secrets = {{ WORD = "tulip" }}
 "#
     )
+}
+
+/// Removes the service `each`, and waits until its shims have ended. A service that runs everywhere needs no lease, so
+/// it would outlive the boards of the test.
+fn remove_each(boards: &[Board]) {
+    boards[0].json(&["rm", "each"]);
+    for board in boards {
+        let live = fs::read_link(board.home.join("run/live")).unwrap_or(board.home.clone());
+        let is_shim = |id: u32| {
+            let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            line.split('\0').map(Path::new).any(|word| {
+                word.ends_with("each.1000")
+                    && (word.starts_with(&live) || word.starts_with(&board.home))
+            })
+        };
+        until("the shims of `each` have ended", || !process_ids().any(is_shim));
+    }
 }
 
 fn service(file: &str) -> Value {
@@ -339,6 +357,7 @@ fn an_edit_changes_no_path_import_or_password_unasked() {
     assert!(api.refused("PUT /v1/services/each", edit.clone(), 400).contains("not kept `.env`"));
     (edit["env"], edit["dry_run"]) = ("PASSWORD=tulip".into(), true.into());
     assert_eq!(api.ok("PUT /v1/services/each", edit)["preview"]["change"], "unchanged");
+    remove_each(&home.boards);
 }
 
 #[test]
@@ -385,4 +404,5 @@ fn a_read_token_sees_no_value_of_the_environment() {
     until("the log is refused", || {
         reader.ask(&format!("GET {NOTES}/logs"), NONE).1.to_string().contains("cannot be hidden")
     });
+    remove_each(std::slice::from_ref(&founder));
 }
