@@ -109,6 +109,9 @@ fn extensions_keep_their_bytes() {
         "instance": {"service": "kv", "ordinal": 0}, "epoch": 9, "base": {"epoch": 7, "seq": 3}, "at": 1_800_000_000,
     });
     golden.add("rewinds", &vec![serde_json::from_value::<Rewind>(rewind).unwrap()]);
+    spec.later.extensions = Extensions::default();
+    spec.set_variable(&Text::capped("B"), &"x".repeat(513)).unwrap();
+    golden.add("large_env", &spec);
     golden.compare("extensions.txt");
 }
 
