@@ -20,7 +20,7 @@ pub const LAYERS_MAX: usize = 128;
 /// Mounts `lower` at `target`. Changes go to `upper`, in a format that can be copied to another board. `work` is an
 /// empty folder on the file system of `upper`.
 pub fn mount(lower: &Path, upper: &Path, work: &Path, target: &Path) -> io::Result<()> {
-    mount_layers(&layers(lower)?, Some([upper, work]), target)
+    mount_layers(&layers(lower)?, Some([upper, work]), target, "")
 }
 
 /// Opens the merged files of `lower` to read them. This needs root if `lower` has several layers.
@@ -34,6 +34,8 @@ pub fn open(lower: &Path) -> io::Result<Folder> {
 
 /// Opens the merged files of these layers, whose first is the top one. `upper` and `work` are as for [`mount`]. When the
 /// result is dropped, `upper` can become a further layer.
+///
+/// The overlay may sync nothing, so the caller must sync `upper`. `work` cannot be used again.
 pub fn open_writable(layers: &[PathBuf], upper: &Path, work: &Path) -> io::Result<Folder> {
     open_detached(layers, Some([upper, work]))
 }
@@ -72,7 +74,12 @@ fn open_detached(layers: &[PathBuf], writable: Option<[&Path; 2]>) -> io::Result
     let target = layers.first().ok_or(io::ErrorKind::InvalidInput)?;
     let open = || -> io::Result<Folder> {
         enter_private_mounts()?;
-        mount_layers(layers, writable, target)?;
+        // Without `volatile`, the end of a writable overlay syncs its whole disk. The option needs Linux 5.10.
+        let is_mounted =
+            writable.is_some() && mount_layers(layers, writable, target, "volatile,").is_ok();
+        if !is_mounted {
+            mount_layers(layers, writable, target, "")?;
+        }
         let merged = Folder::open(target)?;
         // The namespace may outlast the join below, and must not keep the overlay alive.
         unmount(target, UnmountFlags::DETACH)?;
@@ -84,8 +91,13 @@ fn open_detached(layers: &[PathBuf], writable: Option<[&Path; 2]>) -> io::Result
     })
 }
 
-/// `writable` has the upper folder and the work folder.
-fn mount_layers(layers: &[PathBuf], writable: Option<[&Path; 2]>, target: &Path) -> io::Result<()> {
+/// `writable` has the upper folder and the work folder. `extra` has further options, each followed by a comma.
+fn mount_layers(
+    layers: &[PathBuf],
+    writable: Option<[&Path; 2]>,
+    target: &Path,
+    extra: &str,
+) -> io::Result<()> {
     // The option string cannot express every path, so the folders are named by file descriptors of this process.
     let name = |folder: &File| format!("/proc/self/fd/{}", folder.as_raw_fd());
     let layers = layers.iter().map(File::open).collect::<io::Result<Vec<_>>>()?;
@@ -96,7 +108,7 @@ fn mount_layers(layers: &[PathBuf], writable: Option<[&Path; 2]>, target: &Path)
     }
 
     let mount = |more: &str| {
-        let options = CString::new(format!("{folders},index=off,metacopy=off,{more}"))?;
+        let options = CString::new(format!("{folders},index=off,metacopy=off,{extra}{more}"))?;
         let flags = MountFlags::empty();
         io::Result::Ok(rustix::mount::mount("overlay", target, "overlay", flags, &*options)?)
     };

@@ -239,6 +239,18 @@ fn an_image_with_more_layers_than_an_overlay_takes_gets_one_folder() {
 }
 
 #[test]
+fn the_overlay_of_a_new_layer_leaves_the_sync_to_the_store() {
+    let Some(disk) = Disk::new() else { return };
+    let [lower, upper, work] = ["lower", "upper", "work"].map(|name| disk.0.path().join(name));
+    for folder in [&lower, &upper, &work] {
+        fs::create_dir(folder).unwrap();
+    }
+    drop(overlay::open_writable(&[lower], &upper, &work).unwrap());
+    // The kernel leaves this mark for an overlay that never syncs.
+    assert!(work.join("work/incompat/volatile").exists());
+}
+
+#[test]
 fn a_disk_that_cannot_have_overlays_gets_one_folder_for_each_image() {
     let Some(disk) = Disk::new() else { return };
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| disk.0.path().join(name));
