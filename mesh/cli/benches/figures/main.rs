@@ -13,6 +13,7 @@ mod backup;
 mod balancer;
 mod client;
 mod crowd;
+mod deploys;
 mod floating;
 mod followers;
 mod forwarding;
@@ -29,13 +30,14 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 28] = [
+const MEASUREMENTS: [(&str, fn()); 29] = [
     ("applications-three", applications::three_boards),
     ("applications-witness", applications::two_boards_and_a_witness),
     ("backup", backup::versus_restic),
     ("offsite", backup::offsite),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
+    ("deploys", deploys::versus_docker),
     ("floating", floating::versus_keepalived),
     ("follower-large", followers::large),
     ("follower-slow", followers::slow),
