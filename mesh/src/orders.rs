@@ -54,6 +54,7 @@ mod paths;
 mod placing;
 mod preview;
 mod progress;
+mod quiesce;
 mod released;
 mod request;
 mod resume;

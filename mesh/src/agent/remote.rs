@@ -17,6 +17,8 @@ mod inside;
 #[doc(hidden)]
 pub mod logs;
 #[cfg(feature = "containers")]
+mod quiesce;
+#[cfg(feature = "containers")]
 mod reset;
 #[cfg(feature = "net")]
 mod restart;

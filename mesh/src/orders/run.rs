@@ -20,6 +20,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use self::prepare::Order;
 use super::follow::{Goal, IMAGES_WAIT, STEADY_POLLS};
 use super::imports::{edits, large};
+use super::quiesce::quiesce;
 use super::states::upload::Uploads;
 use super::trial::Trial;
 use super::{
@@ -111,11 +112,16 @@ async fn order_and_wait(
     everywhere::refuse_conflicts(session, spec, false).await?;
     let before = session.instances_of(&name).await?;
 
+    let is_replaced =
+        |it: &&InstanceView| uploads.states.iter().any(|(ordinal, _)| *ordinal == it.ordinal);
+    let replaced = Vec::from_iter(before.iter().filter(is_replaced).cloned());
+    let quiesced = quiesce(session, &replaced, None).await;
+
     let preparing = session.step(Progress::Began(&format!("{name} is being prepared")));
     let ordered = Box::pin(trial::order(session, spec, trial, uploads, accepted));
     progress::showing_activity(session, before.first(), ordered).await?;
     left_behind::save_outline(session, spec);
-    drop(preparing);
+    drop((preparing, quiesced));
 
     // A service that scales keeps the instances that it has.
     let count =

@@ -1,5 +1,6 @@
 //! The details of `Verb::Reset`.
 
+use hedgerow_core::state::table::CheckpointId;
 use serde::{Deserialize, Serialize};
 
 /// What the active resets.
@@ -13,4 +14,7 @@ pub(crate) enum Request {
     EmptyVolume(String),
     /// The files that the containers have outside of their volumes, at their next start.
     Layers,
+    /// Nothing yet. The service stops gracefully, because an order is about to replace its data. It keeps running if
+    /// the board lacks this state, because the order will fail then.
+    Quiesce(Option<CheckpointId>),
 }

@@ -1,4 +1,4 @@
-//! Delays the start of a stopped instance while files are copied into it.
+//! Delays the start of a stopped instance while files are copied into it, or until a restore replaces them.
 //!
 //! Such a copy does not go through the file server. A service that started meanwhile would see a part of the files, and its
 //! standby would not get the rest.
@@ -27,14 +27,13 @@ impl Workers {
     pub(crate) fn lock_start(&self, instance: &Instance) -> Option<StartLock> {
         // A start that begins after this check waits for the mutex, and then sees the lock.
         let mut all = locked(&self.start_locks.0);
-        if self.has(instance) {
-            return None;
-        }
-        all.retain(|_, lock| lock.strong_count() > 0);
-        let entry = all.entry(instance.to_string()).or_default();
-        let lock = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&lock);
-        Some(lock)
+        (!self.has(instance)).then(|| lock(&mut all, instance))
+    }
+
+    /// Delays each start that begins from now on. The instance may still run.
+    #[cfg(feature = "containers")]
+    pub(crate) fn lock_next_start(&self, instance: &Instance) -> StartLock {
+        lock(&mut locked(&self.start_locks.0), instance)
     }
 
     pub(crate) fn is_start_locked(&self, instance: &str) -> bool {
@@ -44,11 +43,19 @@ impl Workers {
     /// Blocks while the instance has a lock. False: the instance was stopped meanwhile.
     pub(super) fn wait_for_start_locks(&self, thread: &Thread) -> bool {
         while self.is_start_locked(&thread.instance.to_string()) {
+            sleep(POLL_INTERVAL);
             if thread.was_stopped() {
                 return false;
             }
-            sleep(POLL_INTERVAL);
         }
         true
     }
+}
+
+fn lock(all: &mut BTreeMap<String, Weak<()>>, instance: &Instance) -> StartLock {
+    all.retain(|_, lock| lock.strong_count() > 0);
+    let entry = all.entry(instance.to_string()).or_default();
+    let lock = entry.upgrade().unwrap_or_default();
+    *entry = Arc::downgrade(&lock);
+    lock
 }

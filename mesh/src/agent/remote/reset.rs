@@ -28,6 +28,7 @@ pub(super) async fn serve(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -
     let request = details(task)?;
     let stays_empty = matches!(request, Request::EmptyVolume(_));
     match request {
+        Request::Quiesce(state) => return super::quiesce::serve(task, state, client, pipe).await,
         Request::Layers => on_thread(move || discard_layers(&folder)).await?.map_err(failed)?,
         Request::Check(volume) => drop(check(all, &volume)?),
         Request::Volume(volume) | Request::EmptyVolume(volume) => {

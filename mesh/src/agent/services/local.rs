@@ -113,6 +113,12 @@ impl LocalInstance {
         self.workers.run_id(&self.instance)
     }
 
+    /// Delays the next start of the instance until the result is dropped.
+    #[cfg(feature = "containers")]
+    pub(in crate::agent) fn lock_next_start(&self) -> crate::runtime::start_locks::StartLock {
+        self.workers.lock_next_start(&self.instance)
+    }
+
     /// How often this run was paused for lack of a lease.
     pub(in crate::agent) fn pauses(&self) -> u32 {
         self.workers.pauses(&self.instance)

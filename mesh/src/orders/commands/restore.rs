@@ -4,7 +4,7 @@
 //! parts, states ─▶ a board ─▶ one order, with the version and the states ─▶ it serves ─▶ the standby confirms
 //! ```
 //!
-//! Nothing starts on the data that is replaced. The board sets that data aside.
+//! A running instance first stops gracefully. Nothing starts on the data that is replaced. The board sets that data aside.
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::containers::EDITS;
@@ -16,6 +16,7 @@ use hedgerow_core::wire::{WIRE_PLACES, WIRE_REPLACES};
 
 use crate::orders::board::is_stopped;
 use crate::orders::follow::Goal;
+use crate::orders::quiesce::quiesce;
 use crate::orders::specs::set_containers;
 use crate::orders::states::is_active_of;
 use crate::orders::states::upload::{self, Origin, Uploads};
@@ -113,7 +114,10 @@ impl Orders {
             uploads.states.push((view.ordinal, at));
             return self.run_with_states(run, &uploads).await.map(drop);
         }
+        let needed = Some(at).filter(|it| !it.is_given());
+        let quiesced = quiesce(&self.session, std::slice::from_ref(&view), needed).await;
         self.order_restore(&view.instance, at).await?;
+        drop(quiesced);
         self.follow_restore(std::slice::from_ref(&view), uploads.bytes).await?;
         self.confirm_data(&format!("{}.{}", view.service(), view.ordinal)).await.map(drop)
     }

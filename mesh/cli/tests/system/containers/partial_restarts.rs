@@ -319,3 +319,39 @@ fn an_unchanged_container_saves_its_data_if_a_trial_overtakes_the_deploy() {
     expect(&home, "three site-a", &[("web", 2), ("cache", 2)]);
     assert_eq!(home.page(0, "cache"), "saved\n");
 }
+
+#[test]
+fn a_rollback_or_a_restore_sets_aside_what_a_container_saves_at_its_stop() {
+    let Some(home) = Home::new("wan", "").map(with_files) else { return };
+    // This `cache` saves what it has in `/dev/shm`.
+    let cache = CACHE.replace("echo saved >", "cat /dev/shm/keys >");
+    let file = |value| {
+        shop(value, "2", "true").replace("volumes: { data", &format!("{cache}volumes: {{ data"))
+    };
+    let remember = |key: &str| {
+        let line = format!("echo {key} > /dev/shm/keys");
+        until("the cache has the key", || {
+            home.boards[0].text(&["exec", "shop/cache", "--", "sh", "-c", &line]).code == Some(0)
+        });
+    };
+    // Runs a command. Returns the command that it proposes, from the words `begin` on.
+    let advice_of = |line: &str, begin: &str| {
+        let told = home.boards[0].text(&Vec::from_iter(line.split(' '))).success();
+        let told = Vec::from_iter(told.out.split_whitespace().chain(told.err.split_whitespace()))
+            .join(" ");
+        let advice = told.split('`').find_map(|it| it.find(begin).map(|at| it[at..].to_owned()));
+        advice.unwrap_or_else(|| panic!("{told}"))
+    };
+    let run = |line: &str| home.boards[0].json(&Vec::from_iter(line.split(' ')));
+    home.run("compose.yaml", &file("one"), &[]);
+    home.run("compose.yaml", &file("two"), &[]);
+
+    remember("first");
+    run(&advice_of("rollback shop --with-data", "rollback shop"));
+    until("the first key is back", || home.page(0, "cache") == "first\n");
+
+    let restore = advice_of("checkpoint shop", "restore shop --at");
+    remember("second");
+    run(&advice_of(&restore, "restore shop --at"));
+    until("the second key is back", || home.page(0, "cache") == "second\n");
+}
