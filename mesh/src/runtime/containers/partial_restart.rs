@@ -145,6 +145,14 @@ impl Oci {
         }
         check_kind(job, plan, is_tried)?;
 
+        let saving = planned.iter().filter(|it| must_save(it, is_tried));
+        for Planned { container: Container { name, .. }, .. } in saving {
+            tracing::info!(
+                "{}/{name} restarts to save its data; the label `{SAVES_ON_STOP}: \"false\"` prevents that",
+                job.instance
+            );
+        }
+
         let has_new_files = |volume: &String| old.volumes.get(volume) != new.volumes.get(volume);
         let is_changed = |(old, new): &(&Planned, &Planned)| {
             old.container != new.container
