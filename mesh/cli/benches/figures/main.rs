@@ -18,6 +18,7 @@ mod floating;
 mod followers;
 mod forwarding;
 mod gateway;
+mod growth;
 mod large;
 mod memory;
 mod peers;
@@ -30,7 +31,7 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 29] = [
+const MEASUREMENTS: [(&str, fn()); 30] = [
     ("applications-three", applications::three_boards),
     ("applications-witness", applications::two_boards_and_a_witness),
     ("backup", backup::versus_restic),
@@ -42,6 +43,7 @@ const MEASUREMENTS: [(&str, fn()); 29] = [
     ("follower-large", followers::large),
     ("follower-slow", followers::slow),
     ("forwarding", forwarding::versus_docker),
+    ("growth", growth::agents),
     ("rolling", rolling::agents),
     ("sick-cards", sick_cards::faults),
     ("busy-cards", sick_cards::soak),
