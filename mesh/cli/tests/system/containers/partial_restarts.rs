@@ -323,8 +323,8 @@ fn an_unchanged_container_saves_its_data_if_a_trial_overtakes_the_deploy() {
 #[test]
 fn a_rollback_or_a_restore_sets_aside_what_a_container_saves_at_its_stop() {
     let Some(home) = Home::new("wan", "").map(with_files) else { return };
-    // This `cache` saves what it has in `/dev/shm`.
-    let cache = CACHE.replace("echo saved >", "cat /dev/shm/keys >");
+    // This `cache` saves what it has in `/dev/shm`. As Redis does, it syncs the file: the history may lack other last writes.
+    let cache = CACHE.replace("echo saved > ", "busybox dd if=/dev/shm/keys conv=fsync of=");
     let file = |value| {
         shop(value, "2", "true").replace("volumes: { data", &format!("{cache}volumes: {{ data"))
     };
