@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hedgerow_testkit::Board;
+use hedgerow_testkit::{Board, until};
 
 use crate::harness::site::Site;
 
@@ -50,7 +50,9 @@ pub(crate) fn agents() {
 
 fn in_container(site: &Site, line: &str) {
     site.protected();
-    site.boards[0].text(&["exec", "shop", "--", "sh", "-c", line]).success();
+    // After a failover, the container may still be starting.
+    let exec = ["exec", "shop", "--", "sh", "-c", line];
+    until("the container runs", || site.boards[0].text(&exec).code == Some(0));
 }
 
 /// The resident memory of the agent, without the pages of its program.
