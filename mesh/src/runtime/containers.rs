@@ -10,6 +10,7 @@ pub(super) mod layers;
 mod partial_restart;
 mod pause;
 pub(super) mod preserve;
+mod saving;
 
 use std::path::Path;
 use std::sync::Arc;

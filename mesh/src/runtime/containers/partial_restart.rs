@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::images::has_siblings;
+use super::saving::{SAVES_ON_STOP, must_save};
 use super::{Oci, condition, containers_of};
 use crate::runtime::backend::{Job, Kept, Run};
 use crate::runtime::shims::report_start;
@@ -38,22 +39,6 @@ const FINGERPRINT: &str = "fingerprint.json";
 const FINGERPRINT_BYTES_MAX: u64 = 1 << 20;
 /// The time beyond their grace periods in which the changed containers must have ended.
 const STOP_MARGIN: Duration = Duration::from_secs(5);
-/// The label by which a file says whether a container has data in its memory that it writes only when it stops.
-const SAVES_ON_STOP: &str = "hedgerow.saves_on_stop";
-/// The images and programs of databases that write each commit to their files before they confirm it.
-const DURABLE_DATABASES: [&str; 11] = [
-    "mariadb",
-    "mariadbd",
-    "mongo",
-    "mongod",
-    "mysql",
-    "mysqld",
-    "pgvector",
-    "postgis",
-    "postgres",
-    "postgresql",
-    "timescaledb",
-];
 
 /// What the plan does not tell about the version that runs. A supervisor of an earlier release has none.
 #[derive(Debug, Serialize, Deserialize)]
@@ -145,8 +130,9 @@ impl Oci {
         }
         check_kind(job, plan, is_tried)?;
 
-        let saving = planned.iter().filter(|it| must_save(it, is_tried));
-        for Planned { container: Container { name, .. }, .. } in saving {
+        let saving = planned.iter().filter(|it| must_save(it, &job.folder, is_tried));
+        let saving = Vec::from_iter(saving.map(|it| &it.container.name));
+        for name in &saving {
             tracing::info!(
                 "{}/{name} restarts to save its data; the label `{SAVES_ON_STOP}: \"false\"` prevents that",
                 job.instance
@@ -157,7 +143,7 @@ impl Oci {
         let is_changed = |(old, new): &(&Planned, &Planned)| {
             old.container != new.container
                 || new.volumes().iter().any(has_new_files)
-                || must_save(new, is_tried)
+                || saving.contains(&&new.container.name)
         };
         let changed = pairs().filter(is_changed).map(|(_, new)| new.container.name.clone());
         Ok(with_dependents(&all, changed.collect(), is_tried))
@@ -216,28 +202,6 @@ fn check_kind(job: &Job, plan: &Plan, is_tried: bool) -> Result<(), &'static str
     }
 }
 
-/// Whether a container must stop before the snapshot, although it has not changed.
-///
-/// A failed trial returns to that snapshot without asking, and what a frozen process had only in its memory would be lost. So
-/// a trial keeps only the containers that are known to have nothing to save.
-fn must_save(planned: &Planned, is_tried: bool) -> bool {
-    match planned.container.options().labels.get(SAVES_ON_STOP) {
-        Some(value) => value != "false",
-        None => is_tried && planned.can_write_files() && !is_durable_database(planned),
-    }
-}
-
-fn is_durable_database(planned: &Planned) -> bool {
-    let Planned { container, image, .. } = planned;
-    // A command that begins with a flag has only arguments for the program of the image.
-    let own = container.command.iter().flatten().next().filter(|it| !it.starts_with('-'));
-    let program = own.or(image.command.first());
-    let names = program.into_iter().chain([&container.image.name]);
-    names
-        .filter_map(|it| it.rsplit('/').next()?.split([':', '@']).next())
-        .any(|it| DURABLE_DATABASES.contains(&it))
-}
-
 /// Adds the containers that restart with a changed one, as with Docker: those in its network namespace, and those whose
 /// `depends_on` has `restart: true`. In a trial any `depends_on` counts, because a container that crashes without the changed one
 /// would fail the trial.
@@ -281,49 +245,4 @@ fn shared_settings_of(container: &Container) -> Container {
     it.cap_drop.clear();
     it.change_options(|options| *options = own);
     it
-}
-
-#[cfg(test)]
-mod tests {
-    use hedgerow_containers::plan::Defaults;
-
-    use super::*;
-
-    /// A container whose image has a `VOLUME` and this `CMD`.
-    fn planned(image: &str, program: &str, command: Option<&str>) -> Planned {
-        let mut container = Container::default();
-        container.image.name = image.to_owned();
-        container.command = command.map(|it| vec![it.to_owned()]);
-        let (command, volumes) = (vec![program.to_owned()], vec!["/data".to_owned()]);
-        let image = Defaults { command, volumes, ..Defaults::default() };
-        Planned { container, root: "/".into(), image }
-    }
-
-    #[test]
-    fn a_trial_keeps_only_those_writers_that_are_known_to_be_durable() {
-        let durable = [
-            planned("docker.io/library/postgres:17", "start", None),
-            planned("registry:5000/db", "/usr/sbin/mariadbd", Some("--skip-name-resolve")),
-            planned("db", "sh", Some("mongod")),
-        ];
-        let others = [
-            planned("redis:8", "redis-server", None),
-            planned("mysql/queue", "serve", None),
-            planned("postgres-cache:1", "serve", None),
-            planned("db", "postgres", Some("serve")),
-        ];
-
-        assert!(!durable.iter().any(|it| must_save(it, true)));
-        assert!(others.iter().all(|it| must_save(it, true) && !must_save(it, false)));
-    }
-
-    #[test]
-    fn the_label_decides_for_every_deploy() {
-        for (image, value, expected) in [("postgres", "true", true), ("redis", "false", false)] {
-            let mut it = planned(image, image, None);
-            let label = (SAVES_ON_STOP.to_owned(), value.to_owned());
-            it.container.change_options(|options| options.labels.extend([label]));
-            assert_eq!([must_save(&it, true), must_save(&it, false)], [expected; 2]);
-        }
-    }
 }

@@ -19,9 +19,9 @@ fn shop(postgres: &str, loader: &str) -> String {
 services:
   db:
     image: 127.0.0.1:5000/mosquitto:2
-    command: /start
+    command: /start/postgres
     environment: {{ PATH: "{postgres}:/bin:/usr/bin" }}
-    volumes: [{programs}, data:/data, "{SCRIPTS}/start-postgres:/start:ro"]
+    volumes: [{programs}, data:/data, "{SCRIPTS}/start-postgres:/start/postgres:ro"]
   web:
     image: 127.0.0.1:5000/site:1
     restart: always
@@ -43,7 +43,8 @@ volumes:
     )
 }
 
-fn a_failed_migration_is_undone(home: &Home) {
+/// `pull` tries the new image on the standby, and `run` beside the running database. The table is `LOGGED` or `UNLOGGED`.
+fn a_failed_migration_is_undone(home: &Home, deploy: &str, table: &str) {
     let Some(postgres) = find_postgres() else { return };
     let loader = ["/lib64", "/sbin"].into_iter().find(|it| Path::new(it).exists()).unwrap();
     let folder = home.dir.path().join("shop");
@@ -52,16 +53,17 @@ fn a_failed_migration_is_undone(home: &Home) {
     let scripts = ["read", "start-postgres"].map(|it| format!("{SCRIPTS}/{it}"));
     let local = ["/usr", "/lib", loader, &scripts[0], &scripts[1]].map(|it| ["--local", it]);
     push(home, "one");
-    command(home, &folder, &[&["run"], local.as_flattened()].concat()).json();
+    let run = [&["run"], local.as_flattened()].concat();
+    command(home, &folder, &run).json();
     let words = || home.page(0, "cgi-bin/read?db");
     until("the database answers", || words().starts_with("hawthorn\n"));
     home.until(0, "it is protected", |it| home.boards.len() == 1 || it["ready"] == true);
-    let insert = "INSERT INTO words VALUES ('sloe')";
-    let inserted = home.boards[0].text(&["exec", "shop/web", "--", "psql", "-c", insert]);
+    let insert = format!("ALTER TABLE words SET {table}; INSERT INTO words VALUES ('sloe')");
+    let inserted = home.boards[0].text(&["exec", "shop/web", "--", "psql", "-c", &insert]);
     assert!(inserted.out.contains("INSERT 0 1"), "{}", inserted.err);
 
     push(home, "two");
-    command(home, &folder, &["pull"]).failure(1, "reverted");
+    command(home, &folder, if deploy == "run" { &run } else { &["pull"] }).failure(1, "reverted");
     until("the old version serves", || home.page(0, "version") == "one");
     until("it has the old data", || words().starts_with("hawthorn\nsloe\n"));
     let log = home.boards[0].text(&["logs", "shop"]).out;
@@ -70,12 +72,19 @@ fn a_failed_migration_is_undone(home: &Home) {
 
 #[test]
 fn a_failed_migration_is_undone_on_one_board() {
-    Home::with_one_board("sd").iter().for_each(a_failed_migration_is_undone);
+    Home::with_one_board("sd")
+        .iter()
+        .for_each(|it| a_failed_migration_is_undone(it, "pull", "LOGGED"));
 }
 
 #[test]
 fn a_failed_migration_is_undone_on_three_boards() {
-    Home::new("sd", "").iter().for_each(a_failed_migration_is_undone);
+    Home::new("sd", "").iter().for_each(|it| a_failed_migration_is_undone(it, "pull", "LOGGED"));
+}
+
+#[test]
+fn a_failed_migration_keeps_an_unlogged_table() {
+    Home::new("sd", "").iter().for_each(|it| a_failed_migration_is_undone(it, "run", "UNLOGGED"));
 }
 
 #[test]
