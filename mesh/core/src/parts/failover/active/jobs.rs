@@ -402,6 +402,10 @@ impl Failover {
             Some((epoch, number, exit, at)) if (*epoch, *number) == (runner.epoch, turn.number) => {
                 run(outcome_of(exit), Duration::from_secs(at.saturating_sub(turn.started)))
             }
+            _ if runner.epoch < it.row.epoch && !it.row.is_taken_over() => {
+                let why = "its board failed, or its data was restored";
+                run((Outcome::CutOff, why.to_owned()), Duration::ZERO)
+            }
             _ => run((Outcome::CutOff, "its board failed".to_owned()), Duration::ZERO),
         }
     }
