@@ -17,6 +17,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Transferred;
+use hedgerow_core::interface::lineage::COPY_TAKES_THE_SPACE;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::swarm::{BulkError, Swarm};
@@ -445,6 +446,9 @@ pub(crate) enum FetchError {
     /// The disk is too small for the new files.
     #[error("disk full: the copy needs {0} are free; free some space")]
     DoesNotFit(String),
+    /// The state would fit if this board were free to drop its copy.
+    #[error("{COPY_TAKES_THE_SPACE}")]
+    CopyTakesTheSpace,
     /// Another job of the store has changed the volume.
     #[error("the data on this board has changed during the copy; it is tried again")]
     Interrupted,
@@ -482,7 +486,8 @@ impl FetchError {
             Self::Storage(StorageError::Io { .. } | StorageError::Stuck(_))
             | Self::Storage(StorageError::Volume(V::Full(_) | V::Io(_) | V::Damaged(_)))
             | Self::Folder(_)
-            | Self::DoesNotFit(_) => true,
+            | Self::DoesNotFit(_)
+            | Self::CopyTakesTheSpace => true,
             Self::Storage(StorageError::Store(error))
             | Self::Transfer(TransferError::Store(error))
             | Self::Delta(DeltaError::Store(error)) => {

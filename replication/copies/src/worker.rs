@@ -27,6 +27,15 @@ use crate::legacy::Images;
 use crate::site::Site;
 use crate::storage::Storage;
 
+/// The last stage that has filled the disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FailedStage {
+    pub(crate) at: Instant,
+    pub(crate) bytes: u64,
+    /// The free space without the stage.
+    pub(crate) free_bytes: u64,
+}
+
 /// What a job on the thread of a store gets.
 #[derive(Debug)]
 pub struct StoreWorker {
@@ -45,6 +54,7 @@ pub struct StoreWorker {
     pub is_not_ready: bool,
     /// The first and the last of the fetches in a row that have failed for lack of space.
     pub(crate) lacks_space: Option<(Instant, Instant)>,
+    pub(crate) failed_stage: Option<FailedStage>,
     /// A folder that is prepared for this epoch does not continue the folders of other boards.
     pub(crate) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.
@@ -74,6 +84,7 @@ impl StoreWorker {
             base: None,
             is_not_ready: false,
             lacks_space: None,
+            failed_stage: None,
             since: None,
             retired: None,
             must_stay: false,

@@ -9,6 +9,12 @@ use crate::base::id::{Epoch, NodeId};
 use crate::service::order::Instance;
 use crate::state::table::CheckpointId;
 
+/// Why a board cannot store a state, if it could after dropping its copy. The message has a text and no code, so this text is
+/// part of the wire format.
+#[doc(hidden)]
+pub const COPY_TAKES_THE_SPACE: &str =
+    "disk full: the new snapshot fits only in place of the old one and its log; free some space";
+
 /// A position in the writes of an instance. A greater position is later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Position {
@@ -52,6 +58,9 @@ pub enum LineageReport {
     /// The further disk of this instance is nearly full.
     #[doc(hidden)]
     DiskNearlyFull(Instance),
+    /// A received log has grown so much that a start from it may not fit on the disk.
+    #[doc(hidden)]
+    LogHasGrown,
 }
 
 /// Data on this board that the service does not continue from.

@@ -100,6 +100,7 @@ impl Node {
                 self.failover.on_disk_returned(&mut self.holdings, &instance, now);
                 self.notes.poll_at = Some(now);
             }
+            LineageReport::LogHasGrown => self.failover.check_abilities_soon(now),
             // The caller handles it, because it has effects.
             LineageReport::DiskNearlyFull(_) => {}
             LineageReport::NotPreserved(instance) => {

@@ -38,6 +38,8 @@ pub struct Holding {
     seen: Option<Generation>,
     /// Boards that cannot store states, and since when.
     unable: BTreeMap<NodeId, Time>,
+    /// One of them that could store the newest state in place of its copy.
+    could_replace: Option<NodeId>,
     progress: CopyProgress,
 }
 
@@ -249,6 +251,19 @@ impl Holdings {
         let is_new = !holding.unable.contains_key(&node);
         holding.unable.entry(node).or_insert(now);
         is_new
+    }
+
+    /// Records whether a board that cannot store a state could do so in place of its copy.
+    pub(crate) fn record_could_replace(&mut self, instance: &Instance, node: NodeId, could: bool) {
+        let Some(holding) = self.entry(instance) else { return };
+        let other = holding.could_replace.filter(|it| *it != node);
+        holding.could_replace = could.then_some(node).or(other);
+    }
+
+    /// Whether a board can store the newest state only in place of its copy.
+    pub(crate) fn must_replace_copy(&self, instance: &Instance, node: NodeId) -> bool {
+        let holding = self.instances.get(instance);
+        holding.is_some_and(|it| it.could_replace == Some(node) && it.unable.contains_key(&node))
     }
 
     /// Forgets that some boards could not store states: they may have free space now.

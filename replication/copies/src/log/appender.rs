@@ -9,6 +9,7 @@ use hedgerow_sys::files::sync_folder;
 use rustix::fs::{Access, access};
 
 use crate::damage::confirmed::Confirmed;
+use crate::disk::lacks_space;
 use crate::layout::LogFolder;
 use crate::storage::give_way::reclaim_space_for_log;
 
@@ -18,6 +19,11 @@ const SPARE_BYTES_MAX: u64 = 128 << 20;
 const SYNC_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1_500 } else { 25_000 });
 /// They are also synced at this length, because the active keeps them in memory until then.
 const DELAYED_BYTES_MAX: u64 = 1 << 20;
+/// The board checks the space for a failover again when the log has taken one part in so many of the free space. A replay of
+/// database pages needs up to nine times their size.
+const CHECKED_PART: u64 = 16;
+/// The log is compared with the free space after each such step.
+const GROWTH_STEP_BYTES: u64 = 1 << 20;
 
 /// Why a session has ended.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +53,8 @@ pub(super) struct Appender {
     sync_at: Option<Instant>,
     /// The open segment when the history has last got the segments, and whether it had a file then.
     linked: Option<(CkptId, bool)>,
+    /// The bytes that were appended since the last request to check the space.
+    unchecked_bytes: u64,
 }
 
 impl Appender {
@@ -77,6 +85,7 @@ impl Appender {
             synced,
             sync_at: None,
             linked: None,
+            unchecked_bytes: 0,
         })
     }
 
@@ -94,7 +103,8 @@ impl Appender {
         }
     }
 
-    pub(super) fn append(&mut self, at: Position, records: &[u8]) -> Result<(), InboxError> {
+    /// Returns whether the log has grown so much that the space for a failover needs a new check.
+    pub(super) fn append(&mut self, at: Position, records: &[u8]) -> Result<bool, InboxError> {
         reclaim_space_for_log(self.folder.path(), records.len() as u64);
         self.inbox.append(at, records)?;
 
@@ -102,7 +112,12 @@ impl Appender {
         if self.linked.replace((end.state, end.offset > 0)) != self.linked {
             self.folder.link_to_history();
         }
-        Ok(())
+
+        let (before, bytes) = (self.unchecked_bytes, self.unchecked_bytes + records.len() as u64);
+        let ends_step = before / GROWTH_STEP_BYTES < bytes / GROWTH_STEP_BYTES;
+        let needs_check = ends_step && lacks_space(self.folder.path(), bytes * CHECKED_PART);
+        self.unchecked_bytes = if needs_check { 0 } else { bytes };
+        Ok(needs_check)
     }
 
     /// Syncs the records if an fsync needs them, or if their sync is due. Returns how far the log is synced, and how far it

@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
@@ -359,7 +360,8 @@ impl Session {
             }
 
             for (head, bytes) in arrived {
-                appender.append(head.at, &self.unpack(head, bytes, held, &mut decompressor)?)?;
+                let records = self.unpack(head, bytes, held, &mut decompressor)?;
+                self.append(appender, head.at, &records)?;
             }
             let (synced, written) = appender.commit(must_sync)?;
             self.receipt.send_modify(|receipt| {
@@ -368,6 +370,18 @@ impl Session {
             });
             appender.record_receipt();
         }
+    }
+
+    fn append(
+        &self,
+        appender: &mut Appender,
+        at: Position,
+        records: &[u8],
+    ) -> Result<(), InboxError> {
+        if appender.append(at, records)? {
+            self.site.report(Input::Lineage(LineageReport::LogHasGrown));
+        }
+        Ok(())
     }
 
     /// The records of one message.

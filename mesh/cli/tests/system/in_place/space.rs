@@ -36,6 +36,31 @@ fn a_standby_follows_although_old_and_new_content_do_not_fit_together() {
 }
 
 #[test]
+fn a_standby_whose_log_leaves_no_space_for_the_next_snapshot_recovers() {
+    let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(300)) else { return };
+    let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let notes = file(&cluster.boards[0], &NOTES.replace(", fsync = \"strict\"", ""));
+    cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
+    let (active, standby) = protected(&cluster);
+    let rewrite = "dd if=/dev/urandom of=data bs=1M count=90 iflag=fullblock conv=fsync,notrunc";
+    write(&cluster, active, rewrite);
+    cluster.boards[0].sync_standby("notes");
+
+    // The old content, the log and the new content do not fit together.
+    let home = &cluster.boards[standby].home;
+    let filler = vec![1; usize::try_from(free_bytes(home) - (135 << 20)).unwrap()];
+    fs::write(home.join("filler"), filler).unwrap();
+    write(&cluster, active, rewrite);
+
+    let live = content(&live_folder(&cluster, active));
+    until_within("the standby has the new content", 3 * TIMEOUT, || {
+        content(&home.join(PRIVATE)) == live
+    });
+    assert_eq!(protected(&cluster), (active, standby));
+}
+
+#[test]
 fn a_migration_that_outgrows_its_undo_fails_its_trial_and_the_old_data_returns() {
     let Some(disk) = SmallDisk::ext4(160) else { return };
     let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];

@@ -14,6 +14,7 @@ use crate::base::bounded::List;
 use crate::base::id::{NodeId, OpId};
 use crate::base::machine::Time;
 use crate::interface::io::{Capture, CommitOutcome, Effect, Event, Reply};
+use crate::interface::lineage::COPY_TAKES_THE_SPACE;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
@@ -709,6 +710,7 @@ impl Copies {
         if let Some((_, at)) = source.offered.get_mut(&from) {
             *at = ctx.now + (UNABLE_RETRY - OFFER_RETRY);
         }
+        ctx.holdings.record_could_replace(instance, from, &**why == COPY_TAKES_THE_SPACE);
         if ctx.holdings.record_unable(instance, from, ctx.now) {
             let why = format!("{} cannot store it: {why}", ctx.name_of(&from));
             ctx.event(Event::CopyFailed { instance: instance.to_string(), why });

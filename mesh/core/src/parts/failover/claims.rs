@@ -22,6 +22,9 @@ use crate::wire::failover::{Claim, Claimed};
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 /// After this time, a board whose disk stores no state counts as useless as a standby.
 const UNSTORABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A standby that must replace its copy stays ready until the row has called it unable for this time. Meanwhile the master
+/// may find another board, or the standby may only have restarted.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// A future standby with a fault is kept for this long. An older master may name it again at once.
 const FAULTY_FILL_DELAY: Duration = Duration::from_secs(5);
 
@@ -53,7 +56,7 @@ impl Failover {
         assignment.keep_follower_link(ctx);
 
         let row = assignment.row.clone();
-        // The claim `Lost` needs the order, and no start asks for it any more. A partial restart needs it before the end.
+        // Only a start asks for the order by itself. The claim `Lost` needs it too, and so does a partial restart.
         let stops_without_order =
             assignment.run == Run::Stopping && ctx.specs.get(&row.spec).is_none();
         if stops_without_order || assignment.lost && !assignment.knows_order(ctx) {
@@ -98,7 +101,7 @@ impl Failover {
         let is_outdated = assignment.outdated_standby.is_some() && !assignment.lost;
         // An older master does not know that claim, but it can replace the standby.
         let is_understood = master.is_none_or(|master| !ctx.lacks_log(&master));
-        if is_understood && (has_given_up || is_outdated) {
+        if is_understood && (has_given_up || is_outdated || has_stuck_standby(ctx, assignment)) {
             return Some(Claimed::Unready);
         }
 
@@ -340,6 +343,17 @@ fn holds_state(ctx: &CallContext<'_>, assignment: &Assignment, node: NodeId) -> 
     let held = ctx.holdings.confirmed(&assignment.row.instance(), &node);
     !ctx.has_state(&assignment.row)
         || held.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
+}
+
+/// Whether the disk of the ready standby is so full of its old state and its log that it can use neither. It may
+/// replace them with the newest state only when it is not ready. A strict service prefers the second copy.
+fn has_stuck_standby(ctx: &CallContext<'_>, assignment: &Assignment) -> bool {
+    let row = &assignment.row;
+    let cannot_store =
+        row.standby.is_some_and(|node| ctx.holdings.must_replace_copy(&row.instance(), node));
+    let cannot_start = row.able == Some(false) && ctx.now.since(assignment.learnt) > STUCK_TIMEOUT;
+    let is_only_candidate = row.ready && row.fill.is_none();
+    cannot_store && cannot_start && is_only_candidate && assignment.may_continue_alone(ctx)
 }
 
 /// Whether a target reports a fault, cannot store states, or makes no progress.

@@ -97,11 +97,19 @@ impl Session {
         }
 
         let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
-        if folds && space::must_give_up(worker, ckpt(self.id), &target, demand)? {
+        let must_replace =
+            folds && space::fits_only_in_place(worker, ckpt(self.id), &target, demand)?;
+        if must_replace && worker.is_not_ready {
             worker.make_private(self.id, &target)?;
             space::give_up(worker, ckpt(self.id), &target)?;
             let what = "the outdated copy here has given up its space";
             return Err(FetchError::Repaired(what.to_owned()));
+        }
+
+        if let Some(lack) = space::known_lack(worker, demand).filter(|_| folds) {
+            // The active then ends the readiness of a standby that cannot take over.
+            let error = must_replace.then_some(FetchError::CopyTakesTheSpace);
+            return refuse(worker, demand, error.unwrap_or(FetchError::DoesNotFit(lack)));
         }
 
         self.target = target;
@@ -231,7 +239,7 @@ impl Session {
         } else {
             space::fold_without_undo(worker, &self.target, id)?;
         }
-        worker.lacks_space = None;
+        space::forget_lack(worker);
         Ok(())
     }
 }
@@ -253,11 +261,15 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
+    refuse(worker, demand, FetchError::DoesNotFit(lack))
+}
 
+/// Ends a fetch that does not fit. Older states [give way](space::reclaim_space) to the next one.
+fn refuse<T>(worker: &mut StoreWorker, demand: Demand, error: FetchError) -> Result<T, FetchError> {
     space::reclaim_space(worker, demand)?;
     space::note_lack(worker);
     worker.storage.catalog.report_lack_of_space();
-    Err(FetchError::DoesNotFit(lack))
+    Err(error)
 }
 
 /// Discards the stage. The files of the folder stay even without a state: they may become the last copy.
@@ -274,6 +286,7 @@ pub(super) fn free_space(worker: &mut StoreWorker, demand: Demand) -> Result<(),
     let freed = volume.abort().and_then(|()| volume.collect());
     if freed.is_ok() {
         space::reclaim_space(worker, demand)?;
+        space::note_failed_stage(worker, demand);
     }
 
     space::note_lack(worker);

@@ -10,9 +10,9 @@ use hedgerow_volume::Demand;
 use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
 
-use crate::disk::{Space, lacks_space};
+use crate::disk::{Disk, Space, lacks_space};
 use crate::fetch::FetchError;
-use crate::worker::StoreWorker;
+use crate::worker::{FailedStage, StoreWorker};
 
 /// So long, the node may drop older states, and the mesh may find a standby with more space. A row that has just
 /// become ready is known by then, too.
@@ -21,11 +21,41 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2
 const FORGET_AFTER: Duration = Duration::from_secs(6 * 3600);
 /// For the index and the log.
 const RESERVE_BYTES: u64 = 32 << 20;
+/// A stage that has filled the disk is tried again when the disk has so much more space for it.
+const RETRY_GAIN_BYTES: u64 = 4 << 20;
+/// It is also tried again after this time, because newer content may compress better.
+const RETRY_AFTER: Duration = Duration::from_secs(1800);
 
 /// A fetch has failed for lack of space.
 pub(super) fn note_lack(worker: &mut StoreWorker) {
     let since = lacks_since(worker).unwrap_or_else(Instant::now);
     worker.lacks_space = Some((since, Instant::now()));
+}
+
+/// A stage has filled the disk, and is discarded.
+pub(super) fn note_failed_stage(worker: &mut StoreWorker, demand: Demand) {
+    let (at, bytes) = (Instant::now(), staged_bytes(demand));
+    let disk = Disk::of(worker.site.folder());
+    worker.failed_stage = disk.map(|disk| FailedStage { at, bytes, free_bytes: disk.free.bytes });
+}
+
+/// The lack of space, if this stage would fail like the last one. Chunks are compressed, so only an attempt shows that a stage does not
+/// fit, but each attempt wears the card.
+pub(super) fn known_lack(worker: &mut StoreWorker, demand: Demand) -> Option<String> {
+    let (bytes, free) = (staged_bytes(demand), Disk::of(worker.site.folder())?.free.bytes);
+    worker.failed_stage.take_if(|failed| {
+        let gained = (free + failed.bytes).saturating_sub(failed.free_bytes + bytes);
+        let may_fit = gained >= RETRY_GAIN_BYTES || needed_bytes(demand) <= free;
+        may_fit || failed.at.elapsed() >= RETRY_AFTER
+    });
+
+    let needed = needed_bytes(demand).div_ceil(1_000_000);
+    worker.failed_stage.map(|_| format!("up to {needed} MB, and {} MB", free / 1_000_000))
+}
+
+/// A state has fitted, or the old copy is gone.
+pub(super) fn forget_lack(worker: &mut StoreWorker) {
+    (worker.lacks_space, worker.failed_stage) = (None, None);
 }
 
 fn lacks_since(worker: &StoreWorker) -> Option<Instant> {
@@ -52,15 +82,15 @@ pub(super) fn fold_without_undo(
     Ok(folded?)
 }
 
-/// Whether the outdated copy here must go, because `target` fits only in its place.
-pub(super) fn must_give_up(
+/// Whether `target` has not fitted for a while, and would fit in place of the outdated copy here.
+pub(super) fn fits_only_in_place(
     worker: &mut StoreWorker,
     id: CkptId,
     target: &Root,
     demand: Demand,
 ) -> Result<bool, FetchError> {
     let has_waited = lacks_since(worker).is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
-    if !has_waited || !worker.is_not_ready || fits(worker, demand) {
+    if !has_waited || fits(worker, demand) {
         return Ok(false);
     }
     let log_bytes = worker.site.log_folder().received_bytes_before(id);
@@ -86,7 +116,7 @@ pub(super) fn give_up(
     if !fits(worker, demand) {
         worker.storage.volume()?.free_space_for(target, true)?;
     }
-    worker.lacks_space = None;
+    forget_lack(worker);
     Ok(())
 }
 

@@ -42,7 +42,7 @@ impl Session {
         while let Ok((at, records)) = link.receive() {
             let mut appender = locked(shared);
             let Some(appender) = appender.as_mut() else { break };
-            appender.append(at, records)?;
+            self.append(appender, at, records)?;
             if link.has_more() {
                 continue;
             }

@@ -274,7 +274,7 @@ impl Assignment {
         // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
         let gains = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
         // If this board could answer no fsync alone, any standby is the better chance.
-        let can_answer_alone = !ctx.has_failed_disk(&row.instance()) && !self.is_giving_way();
+        let can_answer_alone = self.can_answer_alone(ctx);
 
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
@@ -283,6 +283,20 @@ impl Assignment {
         let waits_for_dead = log.report.waits_ms > 0 && self.seems_dead(ctx, standby, preset);
 
         gains && can_answer_alone && self.may_write() && (is_late || waits_for_dead)
+    }
+
+    fn can_answer_alone(&self, ctx: &CallContext<'_>) -> bool {
+        !ctx.has_failed_disk(&self.row.instance()) && !self.is_giving_way()
+    }
+
+    /// Whether the service runs with the log, and would keep running without a ready standby.
+    pub(in crate::parts::failover) fn may_continue_alone(&self, ctx: &CallContext<'_>) -> bool {
+        let needs_no_copy = matches!(self.log.fsync, Some(Fsync::Standby | Fsync::Local));
+        needs_no_copy
+            && self.may_write()
+            && !self.is_plain()
+            && !self.lost
+            && self.can_answer_alone(ctx)
     }
 
     /// Whether no receipt is to be expected from the standby.

@@ -144,6 +144,32 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
 }
 
 #[test]
+fn a_standby_that_can_neither_store_nor_start_stops_being_ready() {
+    let is_given_up = |fsync, (able, could_replace, off), ms| {
+        let (mut bench, row) = running(fsync);
+        let row = Row { ready: true, able: Some(able), revision: row.revision + 1, ..row };
+        bench.learn_table(100, vec![row.clone()]);
+        let report = LogReport { off, ..LogReport::default() };
+        bench.act(100, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report));
+        bench.test_board.holdings.record_unable(&kv(), bench.one, at(100));
+        bench.test_board.holdings.record_could_replace(&kv(), bench.one, could_replace);
+        bench.grant(ms, bench.one, &row);
+        claims(&mut bench, ms, Claimed::Unready)
+    };
+    let stuck = (false, true, false);
+    assert!(is_given_up(Fsync::Standby, stuck, 20_101));
+    assert!(!is_given_up(Fsync::Standby, stuck, 20_100), "another board may be found");
+    assert!(!is_given_up(Fsync::Strict, stuck, 20_101), "it has the second copy of each fsync");
+    for (case, why) in [
+        ((true, true, false), "it could still take over"),
+        ((false, false, false), "the state would not fit anyway"),
+        ((false, true, true), "without the log, it would be ready again at once"),
+    ] {
+        assert!(!is_given_up(Fsync::Standby, case, 20_101), "{why}");
+    }
+}
+
+#[test]
 fn a_board_that_stalls_while_it_joins_is_not_waited_for() {
     let (mut bench, _) = running(Fsync::Standby);
     let one = bench.one;
