@@ -43,15 +43,18 @@ fn a_standby_whose_log_leaves_no_space_for_the_next_snapshot_recovers() {
     let notes = file(&cluster.boards[0], &NOTES.replace(", fsync = \"strict\"", ""));
     cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
     let (active, standby) = protected(&cluster);
-    let rewrite = "dd if=/dev/urandom of=data bs=1M count=90 iflag=fullblock conv=fsync,notrunc";
-    write(&cluster, active, rewrite);
+    write(&cluster, active, "dd if=/dev/urandom of=data bs=1M count=70 iflag=fullblock conv=fsync");
     cluster.boards[0].sync_standby("notes");
-
-    // The old content, the log and the new content do not fit together.
     let home = &cluster.boards[standby].home;
-    let filler = vec![1; usize::try_from(free_bytes(home) - (135 << 20)).unwrap()];
+    let filler = vec![1; usize::try_from(free_bytes(home) - (60 << 20)).unwrap()];
     fs::write(home.join("filler"), filler).unwrap();
-    write(&cluster, active, rewrite);
+
+    // A short log changes each chunk. So the standby confirms it, but has no space to apply it.
+    let scatter = "import os; file = os.open('data', os.O_WRONLY); \
+        [os.pwrite(file, b'x' * 1024, at) for at in range(0, 70 << 20, 16 << 10)]; os.fsync(file)";
+    write(&cluster, active, &format!("python3 -c \"{scatter}\""));
+    until("it is not protected", || cluster.boards[0].instance("notes")["ready"] == false);
+    cluster.boards[0].try_json(&["checkpoint", "notes"]);
 
     let live = content(&live_folder(&cluster, active));
     until_within("the standby has the new content", 3 * TIMEOUT, || {
