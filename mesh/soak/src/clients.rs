@@ -75,6 +75,18 @@ impl Client {
         Self::ProxyToEtcd,
     ];
 
+    /// The service that stores the writes.
+    pub(crate) fn service(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::Etcd | Self::ProxyToEtcd => "etcd",
+            Self::Prometheus => "prometheus",
+            Self::Syncthing => "syncthing",
+            Self::Photos => "photos",
+            Self::Proxy => "proxy",
+        }
+    }
+
     /// Returns the key of the write if it is acknowledged.
     pub(crate) fn write(self, number: u64, folder: &Path) -> Option<String> {
         let key = number.to_string();

@@ -21,6 +21,10 @@ use crate::resources;
 pub(crate) const BOARDS: usize = 3;
 pub(crate) const SERVICES: [&str; 6] =
     ["postgres", "etcd", "prometheus", "syncthing", "proxy", "photos"];
+/// The services that have a third copy. `stacks/prepare` names the same ones.
+const WITH_FOLLOWER: [&str; 2] = ["postgres", "photos"];
+/// A follower with a shorter lag has caught up.
+const FOLLOWER_LAG_MS: u64 = 5000;
 const PROGRAMS: &str =
     "runc nft umoci busybox psql pg_ctlcluster etcd prometheus syncthing traefik";
 /// After this time, the mesh needs an operator. A whole copy of 5 GB takes about half as long.
@@ -177,6 +181,13 @@ impl Cluster {
         self.until("all boards see all services protected", |it| {
             it.wait(1);
             (0..BOARDS).all(|board| count_protected(&it.services(board)) == SERVICES.len())
+        })?;
+        self.until("the followers have caught up", |it| {
+            // Only the active of a service knows the lag.
+            let statuses = Vec::from_iter((0..BOARDS).map(|board| it.status(board)));
+            WITH_FOLLOWER
+                .iter()
+                .all(|name| statuses.iter().any(|status| has_caught_up(&status["followers"][name])))
         })
     }
 
@@ -192,10 +203,13 @@ impl Cluster {
         Ok(found.unwrap().into())
     }
 
-    fn services(&self, board: usize) -> Vec<Value> {
+    fn status(&self, board: usize) -> Value {
         let body = get_within(&self.mesh.boards[board].home, "/v1/status", TICK * 8);
-        let status: Value = serde_json::from_str(&body.unwrap_or_default()).unwrap_or_default();
-        status["workloads"].as_array().cloned().unwrap_or_default()
+        serde_json::from_str(&body.unwrap_or_default()).unwrap_or_default()
+    }
+
+    fn services(&self, board: usize) -> Vec<Value> {
+        self.status(board)["workloads"].as_array().cloned().unwrap_or_default()
     }
 
     fn tick(&mut self) {
@@ -285,6 +299,10 @@ impl Cluster {
 
 fn is_protected(service: &Value) -> bool {
     service["state"] == "running" && service["ready"] == true && service["fsync"] == "protected"
+}
+
+fn has_caught_up(follower: &Value) -> bool {
+    follower["up"] == true && follower["lag_ms"].as_u64().is_some_and(|ms| ms < FOLLOWER_LAG_MS)
 }
 
 fn count_protected(services: &[Value]) -> usize {

@@ -1,12 +1,14 @@
 //! Chooses faults by a seed, and causes them. It repairs hardware, but gives the mesh no order that helps it to recover.
 
+use std::ops::Range;
+
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use hedgerow_testkit::{Health, Lan, Rng, Unflushed, children, is_alive};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{BOARDS, Cluster, SERVICES};
-use crate::record::Round;
+use crate::record::{Restore, Round};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Fault {
@@ -24,7 +26,16 @@ pub(crate) enum Fault {
     ServiceUpdate,
     ProgramUpdate,
     Backup,
+    /// A service goes back to a second of its history
+    RestoreSecond,
+    /// A service goes back to a new backup
+    RestoreBackup,
 }
+
+/// How far a restore goes back.
+const UNDONE_SECONDS: u64 = 10;
+/// The services whose clients can tell exactly which writes a restore must keep. The last one has the large volume.
+const RESTORED: [&str; 3] = ["postgres", "etcd", "photos"];
 
 pub(crate) struct Nemesis {
     rng: Rng,
@@ -37,7 +48,15 @@ pub(crate) struct Nemesis {
 
 impl Fault {
     pub(crate) fn is_planned(self) -> bool {
-        matches!(self, Self::Reboot | Self::ServiceUpdate | Self::ProgramUpdate | Self::Backup)
+        matches!(
+            self,
+            Self::Reboot
+                | Self::ServiceUpdate
+                | Self::ProgramUpdate
+                | Self::Backup
+                | Self::RestoreSecond
+                | Self::RestoreBackup
+        )
     }
 
     /// The outage that this fault warrants: the time to notice it, and to start the applications from a card.
@@ -47,6 +66,15 @@ impl Fault {
             Self::StalledCard => 30.0,
             Self::Blackout => 60.0,
             _ => 20.0,
+        }
+    }
+
+    fn services(self) -> &'static [&'static str] {
+        match self {
+            Self::RestoreSecond => &RESTORED,
+            // The large volume would take a large part of the run.
+            Self::RestoreBackup => &RESTORED[..2],
+            _ => &SERVICES,
         }
     }
 
@@ -75,7 +103,7 @@ impl Nemesis {
         }
         let fault = self.pending.swap_remove(self.rng.below(self.pending.len() as u64) as usize);
         // Services gather on few boards, so a random board would often be idle.
-        let service = *self.rng.pick(&SERVICES);
+        let service = *self.rng.pick(fault.services());
         let mut boards = cluster.boards_of(service)?;
         if self.rng.below(3) == 0 {
             boards.reverse();
@@ -86,7 +114,9 @@ impl Nemesis {
         let board = boards[0];
         let target = match fault {
             Fault::Blackout | Fault::ProgramUpdate | Fault::Backup => "all".to_owned(),
-            Fault::ServiceUpdate => service.to_owned(),
+            Fault::ServiceUpdate | Fault::RestoreSecond | Fault::RestoreBackup => {
+                service.to_owned()
+            }
             Fault::BrokenLink => format!("pi-{board}, pi-{}", (board + 1) % BOARDS),
             _ => format!("pi-{board}"),
         };
@@ -107,7 +137,7 @@ impl Nemesis {
     fn cause(
         &mut self,
         fault: Fault,
-        (board, service): (usize, &str),
+        (board, service): (usize, &'static str),
         cluster: &mut Cluster,
     ) -> Result<()> {
         let (seconds, torn) =
@@ -116,6 +146,8 @@ impl Nemesis {
             Fault::ServiceUpdate => return cluster.run_service(service),
             Fault::ProgramUpdate => return update_program(cluster),
             Fault::Backup => return cluster.back_up(),
+            Fault::RestoreSecond => return restore_second(cluster, service),
+            Fault::RestoreBackup => return restore_backup(cluster, service),
             Fault::Blackout => {
                 cluster.mesh.cut_power(&Vec::from_iter(0..BOARDS), torn);
                 (0..BOARDS).for_each(|it| cluster.boot((board + it) % BOARDS));
@@ -171,4 +203,32 @@ fn update_program(cluster: &mut Cluster) -> Result<()> {
     let program = cluster.mesh.boards[0].program.display().to_string();
     cluster.hedgerow(&["update", "add", &program, "--program"])?;
     cluster.hedgerow(&["update", "push", "--wait"]).map(drop)
+}
+
+fn restore_second(cluster: &mut Cluster, service: &'static str) -> Result<()> {
+    cluster.wait(UNDONE_SECONDS);
+    let second = cluster.record.now() - UNDONE_SECONDS as f64;
+    // The command rounds the time to a whole second.
+    restore(cluster, service, second - 1.0..second + 1.0, &[&format!("--at={UNDONE_SECONDS}s ago")])
+}
+
+fn restore_backup(cluster: &mut Cluster, service: &'static str) -> Result<()> {
+    let start = cluster.record.now();
+    cluster.back_up()?;
+    let during_backup = start..cluster.record.now();
+    cluster.wait(UNDONE_SECONDS);
+    restore(cluster, service, during_backup, &["--from=./backups", "--passphrase-file=passphrase"])
+}
+
+fn restore(
+    cluster: &mut Cluster,
+    service: &'static str,
+    target: Range<f64>,
+    options: &[&str],
+) -> Result<()> {
+    let start = cluster.record.now();
+    cluster.hedgerow(&[&["restore", service, "--yes"], options].concat())?;
+    let command = start..cluster.record.now();
+    cluster.record.restores.push(Restore { service, target, command });
+    Ok(())
 }

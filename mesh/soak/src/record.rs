@@ -1,6 +1,7 @@
 //! What a run has seen, and the rules that judge it. Times are seconds since the first write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Instant;
 
 use crate::clients::Client;
@@ -11,12 +12,15 @@ use crate::resources::{RESOURCES, Usage};
 pub(crate) const OUTAGE_MIN: f64 = 3.0;
 /// The time in which Linux writes data to a card without an fsync.
 const WRITEBACK: f64 = 40.0;
+/// The longest time from a write until its acknowledgement, while no board has a fault.
+const ACKNOWLEDGEMENT_DELAY: f64 = 3.0;
 
 pub(crate) struct Record {
     pub(crate) start: Instant,
     /// When the clients were stopped.
     pub(crate) end: f64,
     pub(crate) rounds: Vec<Round>,
+    pub(crate) restores: Vec<Restore>,
     pub(crate) writes: BTreeMap<Client, Vec<Write>>,
     pub(crate) lost: BTreeMap<Client, BTreeSet<String>>,
     pub(crate) samples: Vec<Sample>,
@@ -31,6 +35,24 @@ pub(crate) struct Round {
     pub(crate) start: f64,
     pub(crate) healed: Option<f64>,
     pub(crate) protected: Option<f64>,
+}
+
+/// A restore, which must remove the writes after its target, and keep all others.
+pub(crate) struct Restore {
+    pub(crate) service: &'static str,
+    /// The service has gone back to a moment within this period.
+    pub(crate) target: Range<f64>,
+    pub(crate) command: Range<f64>,
+}
+
+impl Restore {
+    fn may_remove(&self, write: &Write) -> bool {
+        (self.target.start..self.command.end).contains(&write.at)
+    }
+
+    fn must_remove(&self, write: &Write) -> bool {
+        (self.target.end + ACKNOWLEDGEMENT_DELAY..self.command.start).contains(&write.at)
+    }
 }
 
 /// An acknowledged write.
@@ -53,6 +75,7 @@ impl Record {
             start: Instant::now(),
             end: 0.0,
             rounds: Vec::new(),
+            restores: Vec::new(),
             writes: BTreeMap::new(),
             lost: BTreeMap::new(),
             samples: Vec::new(),
@@ -93,6 +116,15 @@ impl Record {
     /// Compares the writes with the keys that a read has found. The read began at `read_at`.
     pub(crate) fn compare(&mut self, client: Client, read_at: f64, found: &BTreeSet<String>) {
         let mut lost = self.writes[&client].clone();
+        let restores = || self.restores.iter().filter(|it| it.service == client.service());
+        let has_undone_write = lost.iter().any(|write| {
+            found.contains(&write.key) && restores().any(|restore| restore.must_remove(write))
+        });
+        lost.retain(|write| !restores().any(|restore| restore.may_remove(write)));
+        if has_undone_write {
+            self.fail(format!("{client:?} finds a write that a restore should have removed"));
+        }
+
         let known = self.lost.entry(client).or_default();
         lost.retain(|it| {
             it.at < read_at && !found.contains(&it.key) && known.insert(it.key.clone())
@@ -173,6 +205,25 @@ mod tests {
             assert!(record.failures.is_empty());
             record.compare(client, 200.0, &["2".into()].into());
             assert_eq!(record.failures.len(), failures, "{client:?} {fault:?} {at}");
+        }
+    }
+
+    #[test]
+    fn a_restore_removes_exactly_the_later_writes_of_its_service() {
+        for (client, at, is_found, failures) in [
+            (Client::Postgres, 80.0, true, 0),
+            (Client::Postgres, 80.0, false, 1),
+            (Client::Postgres, 98.0, true, 1),
+            (Client::Postgres, 98.0, false, 0),
+            (Client::Postgres, 111.0, false, 1),
+            (Client::Etcd, 98.0, false, 1),
+        ] {
+            let mut record = Record::new();
+            let (target, command) = (89.0..91.0, 100.0..110.0);
+            record.restores.push(Restore { service: "postgres", target, command });
+            record.add_write(client, Write { at, key: "1".into() });
+            record.compare(client, 200.0, &[if is_found { "1" } else { "2" }.into()].into());
+            assert_eq!(record.failures.len(), failures, "{client:?} {at} {is_found}");
         }
     }
 
