@@ -23,6 +23,7 @@ use self::datagram::Datagrams;
 use self::memory::Memory;
 use self::nat::Nats;
 use crate::distribution::LinkModel;
+use crate::faults::CALM_LOSS_PERCENT_MAX;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};
@@ -117,6 +118,8 @@ struct Segment {
     at: Nanos,
     sent: Nanos,
     load: Load,
+    /// True if it was lost while the loss was heavy, so that it may arrive long after that time.
+    met_heavy_loss: bool,
 }
 
 /// The payload of a segment.
@@ -298,17 +301,32 @@ impl Net {
             takes += distribution.jitter(bits) + self.conditions.extra(now, hop, bytes, bits >> 20);
             arrives = arrives * (100 - loss_percent.min(100)) / 100;
         }
+        let mut met_heavy_loss = false;
         if loss_percent > 0 {
             let rto = RTO_MIN.max(4 * (direction.base + distribution.jitter_mean()));
             let worst = direction.worst_losses(100 - arrives, bytes, &mut self.lost);
             takes += (0..worst).map(|nth| (rto << nth).min(RTO_MAX)).sum::<Nanos>();
+            met_heavy_loss = worst > 0 && is_heavy(loss_percent);
         }
         let at = direction.clear_at.max(now + takes);
         direction.clear_at = at;
         if direction.queue.is_empty() {
             queue.push(at, Due::Arrive(conn, end));
         }
-        direction.queue.push_back(Segment { at, sent: now, load });
+        direction.queue.push_back(Segment { at, sent: now, load, met_heavy_loss });
+    }
+
+    /// Whether the loss is heavy, or still holds up a connection.
+    ///
+    /// All retransmissions of a message are drawn when it is sent. So a connection can stall for more than a minute after
+    /// the loss has ended.
+    pub(crate) fn suffers_from_heavy_loss(&self) -> bool {
+        let is_stalled = |direction: &Direction| {
+            !direction.held && direction.queue.iter().any(|segment| segment.met_heavy_loss)
+        };
+        let conns = self.live.iter().map(|conn| &self.conns[*conn as usize]);
+        let mut open = conns.filter(|conn| conn.ends.iter().all(|end| end.open));
+        is_heavy(self.loss_percent) || open.any(|conn| conn.directions.iter().any(is_stalled))
     }
 
     /// Number of messages that are in transit from one end.
@@ -459,6 +477,10 @@ impl Net {
     }
 }
 
+fn is_heavy(loss_percent: u64) -> bool {
+    loss_percent > u64::from(CALM_LOSS_PERCENT_MAX)
+}
+
 impl Direction {
     /// The highest number of losses among the segments of the next message.
     fn worst_losses(&self, percent: u64, bytes: usize, lost: &mut u64) -> u64 {
@@ -541,6 +563,22 @@ mod tests {
         assert!(net.lost > 20, "{} lost", net.lost);
         let late = seen.iter().filter(|(at, n)| at - u64::from(*n) * 10 * MILLI > RTO_MIN).count();
         assert!(late > 20, "{late} late");
+    }
+
+    #[test]
+    fn heavy_loss_counts_until_its_last_retransmission_has_arrived() {
+        for (percent, is_heavy) in [(40, true), (5, false)] {
+            let (mut net, conn, mut queue) = net(percent);
+            for n in 0..200 {
+                net.send(0, conn, 0, Load::Frame(vec![n]), &mut queue);
+            }
+            assert!(net.lost > 0);
+            net.loss_percent = 0;
+            assert_eq!(net.suffers_from_heavy_loss(), is_heavy, "{percent} %");
+
+            arrivals(&mut net, &mut queue, Nanos::MAX);
+            assert!(!net.suffers_from_heavy_loss());
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use hedgerow_core::state::table::{CheckpointId, Row, Table};
 
 use super::World;
 use crate::board::Board;
-use crate::faults::{CALM_LOSS_PERCENT_MAX, Extended, Fault, Sickness};
+use crate::faults::{Extended, Fault, Sickness};
 use crate::queue::BoardIndex;
 use crate::service::Service;
 use crate::time::{Nanos, SECOND};
@@ -242,7 +242,7 @@ impl World {
             // An older release has no rules for sick boards.
             _ => is_sickness(fault) && self.plan.older.is_empty(),
         };
-        self.net.loss_percent <= u64::from(CALM_LOSS_PERCENT_MAX)
+        !self.net.suffers_from_heavy_loss()
             && self
                 .active
                 .iter()
