@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Lan, TIMEOUT, board_number, round_trip, until};
+use hedgerow_testkit::{Lan, TIMEOUT, board_number, round_trip, until, until_within};
 use serde_json::Value;
 
 use crate::client::median;
@@ -68,7 +68,13 @@ fn measure(meshes: u32, services: u16, is_master: bool) -> Option<Vec<f64>> {
     let sites: Vec<_> = (0..meshes).map(|_| start(services, is_master)).collect::<Option<_>>()?;
     sleep(SETTLE);
     let times = sites.into_iter().zip(0..).map(|((site, active), run)| {
-        let why = site.boards[active].text(&["why", "web0"]).prose();
+        let why = |number| site.boards[active].text(&["why", &format!("web{number}")]).prose();
+        // A service that has got another standby meanwhile begins with a longer lease again.
+        until_within("all links are measured", SETTLE * 3, || {
+            sleep(Duration::from_secs(5));
+            (0..services).all(|number| !why(number).contains("still being measured"))
+        });
+        let why = why(0);
         why.split(" - ").filter(|it| it.starts_with("its leases")).for_each(|it| eprintln!("{it}"));
         assert_eq!(master(&site) == active, is_master, "another master was elected");
         let rows = site.boards[active].ps();
