@@ -93,6 +93,7 @@ impl Cluster {
         );
         self.back_up()?;
         self.until_protected()?;
+        self.until_followers_catch_up()?;
         for client in Client::ALL {
             self.until(&format!("{client:?} writes"), |it| {
                 client.write(0, it.folder.path()).is_some()
@@ -181,7 +182,10 @@ impl Cluster {
         self.until("all boards see all services protected", |it| {
             it.wait(1);
             (0..BOARDS).all(|board| count_protected(&it.services(board)) == SERVICES.len())
-        })?;
+        })
+    }
+
+    pub(crate) fn until_followers_catch_up(&mut self) -> Result<()> {
         self.until("the followers have caught up", |it| {
             // Only the active of a service knows the lag.
             let statuses = Vec::from_iter((0..BOARDS).map(|board| it.status(board)));

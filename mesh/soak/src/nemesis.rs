@@ -131,7 +131,7 @@ impl Nemesis {
         cluster.record.rounds[index].healed = Some(cluster.record.now());
         cluster.until_protected()?;
         cluster.record.rounds[index].protected = Some(cluster.record.now());
-        Ok(())
+        cluster.until_followers_catch_up()
     }
 
     fn cause(
@@ -227,8 +227,10 @@ fn restore(
     options: &[&str],
 ) -> Result<()> {
     let start = cluster.record.now();
-    cluster.hedgerow(&[&["restore", service, "--yes"], options].concat())?;
+    let result = cluster.hedgerow(&[&["restore", service, "--yes"], options].concat());
     let command = start..cluster.record.now();
-    cluster.record.restores.push(Restore { service, target, command });
-    Ok(())
+    // After a failure, the service may have gone back or not.
+    let target = if result.is_ok() { target } else { target.start..start };
+    cluster.record.restores.push(Restore::new(service, target, command));
+    result.map(drop)
 }

@@ -43,11 +43,18 @@ pub(crate) struct Restore {
     /// The service has gone back to a moment within this period.
     pub(crate) target: Range<f64>,
     pub(crate) command: Range<f64>,
+    /// The writes that it could have removed, but that a later read has found. They must stay.
+    kept: BTreeSet<(Client, String)>,
 }
 
 impl Restore {
-    fn may_remove(&self, write: &Write) -> bool {
+    pub(crate) fn new(service: &'static str, target: Range<f64>, command: Range<f64>) -> Self {
+        Self { service, target, command, kept: BTreeSet::new() }
+    }
+
+    fn may_remove(&self, client: Client, write: &Write) -> bool {
         (self.target.start..self.command.end).contains(&write.at)
+            && !self.kept.contains(&(client, write.key.clone()))
     }
 
     fn must_remove(&self, write: &Write) -> bool {
@@ -116,11 +123,16 @@ impl Record {
     /// Compares the writes with the keys that a read has found. The read began at `read_at`.
     pub(crate) fn compare(&mut self, client: Client, read_at: f64, found: &BTreeSet<String>) {
         let mut lost = self.writes[&client].clone();
-        let restores = || self.restores.iter().filter(|it| it.service == client.service());
-        let has_undone_write = lost.iter().any(|write| {
-            found.contains(&write.key) && restores().any(|restore| restore.must_remove(write))
-        });
-        lost.retain(|write| !restores().any(|restore| restore.may_remove(write)));
+        let mut has_undone_write = false;
+        for restore in self.restores.iter_mut().filter(|it| it.service == client.service()) {
+            for write in lost.iter().filter(|write| found.contains(&write.key)) {
+                has_undone_write |= restore.must_remove(write);
+                if restore.may_remove(client, write) {
+                    restore.kept.insert((client, write.key.clone()));
+                }
+            }
+            lost.retain(|write| !restore.may_remove(client, write));
+        }
         if has_undone_write {
             self.fail(format!("{client:?} finds a write that a restore should have removed"));
         }
@@ -219,12 +231,23 @@ mod tests {
             (Client::Etcd, 98.0, false, 1),
         ] {
             let mut record = Record::new();
-            let (target, command) = (89.0..91.0, 100.0..110.0);
-            record.restores.push(Restore { service: "postgres", target, command });
+            record.restores.push(Restore::new("postgres", 89.0..91.0, 100.0..110.0));
             record.add_write(client, Write { at, key: "1".into() });
             record.compare(client, 200.0, &[if is_found { "1" } else { "2" }.into()].into());
             assert_eq!(record.failures.len(), failures, "{client:?} {at} {is_found}");
         }
+    }
+
+    #[test]
+    fn a_write_that_has_survived_a_restore_must_stay() {
+        let mut record = Record::new();
+        record.restores.push(Restore::new("postgres", 89.0..91.0, 100.0..110.0));
+        record.add_write(Client::Postgres, Write { at: 109.0, key: "1".into() });
+
+        record.compare(Client::Postgres, 120.0, &["1".into()].into());
+        assert!(record.failures.is_empty());
+        record.compare(Client::Postgres, 200.0, &BTreeSet::new());
+        assert_eq!(record.failures.len(), 1);
     }
 
     #[test]
