@@ -74,8 +74,11 @@ fn measure(meshes: u32, services: u16, is_master: bool) -> Option<Vec<f64>> {
             sleep(Duration::from_secs(5));
             (0..services).all(|number| !why(number).contains("still being measured"))
         });
-        let why = why(0);
-        why.split(" - ").filter(|it| it.starts_with("its leases")).for_each(|it| eprintln!("{it}"));
+        // A delay can lengthen the lease of any service, which explains a slow run.
+        for why in (0..services).map(why) {
+            let leases = why.split(" - ").filter(|it| it.starts_with("its leases"));
+            leases.for_each(|it| eprintln!("{it}"));
+        }
         assert_eq!(master(&site) == active, is_master, "another master was elected");
         let rows = site.boards[active].ps();
         let on_standby = |(row, port): (&Value, u16)| {
