@@ -181,12 +181,21 @@ impl Drop for Host {
 
 /// Polls until `condition` is true. Panics if that takes too long.
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, condition: impl Fn() -> F) {
+    until_within(what, TIMEOUT, condition).await;
+}
+
+/// Polls until `condition` is true. Panics after `limit`.
+pub(crate) async fn until_within<F: Future<Output = bool>>(
+    what: &str,
+    limit: Duration,
+    condition: impl Fn() -> F,
+) {
     let poll = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(TIMEOUT, poll).await.is_ok(), "not within {TIMEOUT:?}: {what}");
+    assert!(tokio::time::timeout(limit, poll).await.is_ok(), "not within {limit:?}: {what}");
 }
 
 /// Waits until every one of these boards sees all of them up.

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Fault, Hosted, MeshError, RefusalCode};
 use hedgerow::{Mesh, Restored, Service};
+use hedgerow_testkit::TIMEOUT;
 
 use super::{boards, until_fault_tolerant, with_timeout};
-use crate::host::until;
+use crate::host::{until, until_within};
 
 /// What the services of one test have done.
 #[derive(Default)]
@@ -180,7 +181,9 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
     record.host(&meshes[1], "tcp", 1).await;
     until("it says why", async || why(&meshes[0]).await.contains("up to 1")).await;
     record.host(&meshes[0], "tcp", 2).await;
-    until("it goes to the board that can read it", async || record.committed() > committed).await;
+    // If the service came from board 0 by a handover, it goes back after a minute at the earliest.
+    let has_moved = async || record.committed() > committed;
+    until_within("it goes to the board that can read it", TIMEOUT * 2, has_moved).await;
     assert_eq!(record.last_start(), (2, 2, committed));
     let starts = record.starts.lock().unwrap();
     assert!(starts.iter().all(|(program, state, _)| state <= program), "{starts:?}");

@@ -46,7 +46,8 @@ async fn answers(mesh: &Mesh, name: &str, byte: u8, clients: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_take_turns_and_one_that_refuses_costs_no_client() {
-    let meshes = boards(3).start().await.unwrap();
+    // The clients do not retry, so no stall of a busy machine may end a lease.
+    let meshes = Meshes::builder(3).leases(LeasePreset::Wan).start().await.unwrap();
     for mesh in meshes.iter() {
         let service = mesh.service("queue").port("tcp", 0).shards(3).resolve_when_ready();
         service.host_with(Numbered, |_, _| Ok(Numbered)).await.unwrap();
