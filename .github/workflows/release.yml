@@ -18,7 +18,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
-    # The build mounts folders into a Debian of its own.
+    # The tests of the packages make a Debian of their own, which needs mounts.
     container:
       image: rust:1-bookworm
       options: --privileged --init
@@ -31,6 +31,7 @@ jobs:
         if: github.ref_type == 'tag'
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends mmdebstrap e2fsprogs qemu-system-x86 qemu-user-static iproute2 jq
+      - run: apt-get install -y -qq gcc-aarch64-linux-gnu gcc-arm-linux-gnueabihf
       - run: .ci/package --locked
       - run: mesh/cli/package/build
       - run: mesh/cli/package/try package
