@@ -22,8 +22,12 @@ use crate::host::until;
 
 /// As [`Mesh::memory`], with leases that are long enough for a computer that runs other tests, too.
 async fn in_memory(boards: usize) -> Meshes {
+    in_memory_with_leases(boards, LeasePreset::Sd).await
+}
+
+async fn in_memory_with_leases(boards: usize, leases: LeasePreset) -> Meshes {
     let builder = (0..boards).fold(Meshes::builder(boards), |it, board| it.operator(board));
-    builder.leases(LeasePreset::Sd).start().await.unwrap()
+    builder.leases(leases).start().await.unwrap()
 }
 
 /// Waits until this board knows of a service whose standby is ready.

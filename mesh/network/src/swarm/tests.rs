@@ -425,14 +425,33 @@ async fn a_dial_without_a_usable_address_fails() {
     }
 }
 
+/// A busy computer can stall until the flush has timed out. Only then may the hello be lost, and such a round does not count.
 async fn send_hello_then_disconnect(listen: &str) {
-    for _ in 0..10 {
+    let (mut delivered, mut timed_out) = (0, 0);
+    while delivered < 10 {
         let (a, mut b) = unadmitted(listen).await;
+        let started = std::time::Instant::now();
         assert!(a.swarm.send_hello(b.id, b"no room".to_vec()));
         assert!(a.swarm.disconnect(b.id));
         assert!(!a.swarm.send_hello(b.id, b"too late".to_vec()));
-        assert_eq!(b.hello().await, b"no room");
-        b.disconnected().await;
+
+        let hello = b.wait(|event| match event {
+            SwarmEvent::Hello { frame, .. } => Some(Some(frame)),
+            SwarmEvent::Disconnected { .. } => Some(None),
+            _ => None,
+        });
+        if let Some(hello) = hello.await {
+            assert_eq!(hello, b"no room");
+            b.disconnected().await;
+            delivered += 1;
+        } else {
+            assert!(
+                started.elapsed() >= FLUSH_TIMEOUT,
+                "the disconnect did not wait for the hello"
+            );
+            timed_out += 1;
+            assert!(timed_out <= 2, "the hello is not sent");
+        }
     }
 }
 

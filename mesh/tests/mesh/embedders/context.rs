@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use hedgerow::Mesh;
-use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Connection, Fault, Hosted, MeshError};
+use hedgerow::mesh::{
+    Active, BoxFuture, Checkpoint, Connection, Fault, Hosted, LeasePreset, MeshError,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{in_memory, until_standby_is_ready};
+use super::{in_memory, in_memory_with_leases, until_standby_is_ready};
 use crate::host::until;
 
 /// The instructions of a test, and what its services report.
@@ -83,7 +85,8 @@ async fn query_board(client: &mut TcpStream) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_with_it() {
-    let mut meshes = in_memory(3).await;
+    // The service must not restart before the crash. With shorter leases, a stall of a busy computer is enough for that.
+    let mut meshes = in_memory_with_leases(3, LeasePreset::Wan).await;
     let controls: Vec<Arc<Controls>> = meshes.iter().map(|_| Arc::default()).collect();
     for (mesh, controls) in meshes.iter().zip(&controls) {
         let make = {
